@@ -104,6 +104,11 @@ impl MooseFilesystem {
             }
             Ok(Get::Classes) => return self.describe(call, None, size, reply),
             Ok(Get::Extents(from)) => return self.describe(call, Some(from), size, reply),
+            Ok(Get::Check(from)) => {
+                return self.spawn_for(call, ((reply, size), xattr), move |shared| async move {
+                    shared.frontend.settle(call, shared.client.check_bytes(call.ino, from).await)
+                });
+            }
             Ok(Get::Computed) => {
                 let name = bytes(name);
                 return self.spawn_for(call, ((reply, size), xattr), move |shared| async move {

@@ -1,6 +1,7 @@
 //! Thins the copies of a store, and frees what no kept one needs (invariant X14).
 
 mod free;
+mod full;
 mod plan;
 mod schedule;
 
@@ -61,11 +62,7 @@ pub async fn prune(archive: &Archive, options: Options) -> Result<Report, Error>
     objects.delete(&numbered(PRUNES, 0)).await?;
 
     let recorded = match record(archive, options).await {
-        Err(Error::Full(_)) => {
-            mark!("reserve of a full store released");
-            reserve::release(objects).await?;
-            record(&archive.reopen().await?, Options { drops_unfinished: true, ..options }).await?
-        }
+        Err(Error::Full(_)) => full::make_room_and_record(archive, options).await?,
         other => other?,
     };
 

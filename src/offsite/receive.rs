@@ -1,6 +1,7 @@
 //! Turns a copy into the steps that restore it. It needs no cluster.
 
 mod attributes;
+mod extras;
 pub mod journal;
 mod planner;
 pub mod presence;

@@ -164,6 +164,25 @@ impl Fetcher {
         Ok(found)
     }
 
+    /// Reads `[off, off + len)` from the chunkservers, and uses no cache. Each part may take this long.
+    pub async fn check(
+        &self,
+        chunk: ChunkId,
+        off: u64,
+        len: u64,
+        patience: Duration,
+    ) -> Result<(), ReadError> {
+        let end = (off + len).next_multiple_of(BLOCK);
+        let mut low = off / BLOCK * BLOCK;
+        while low < end {
+            let high = (low / READ_BYTES * READ_BYTES + READ_BYTES).min(end);
+            let _room = self.room(high - low, self.now() + self.limits.operation_deadline).await?;
+            self.fetch(chunk, low, high, self.now() + patience).await?;
+            low = high;
+        }
+        Ok(())
+    }
+
     /// Reads a range of at most [`READ_BYTES`]. If another reader is fetching part of it, this one
     /// waits first.
     async fn part(&self, chunk: ChunkId, from: u64, to: u64) -> Result<Vec<Bytes>, ReadError> {

@@ -4,6 +4,7 @@ pub mod acls;
 pub mod appends;
 pub mod attributes;
 mod changes;
+mod checking;
 pub mod cloning;
 pub mod closing;
 pub mod commands;

@@ -28,6 +28,9 @@ pub const CLASSES: &str = "mooseng.classes";
 /// Read it, with an offset at its end, for where the file's next bytes are stored, as the message
 /// `AdminAnswer`.
 pub const EXTENTS: &str = "mooseng.extents.";
+/// Read it, with an offset at its end, to have the mount fetch the file's next bytes from the
+/// chunkservers, bypassing its caches. The value is the next offset in decimal, or empty at the end.
+pub const CHECK: &str = "mooseng.check.";
 
 /// Names that are not ordinary attributes of a file.
 enum Name {
@@ -39,6 +42,7 @@ enum Name {
     Convert,
     Classes,
     Extents(u64),
+    Check(u64),
     Computed,
     S3(S3Setting),
     /// Any other name that begins with `mooseng.`.
@@ -59,12 +63,13 @@ const NAMESPACES: [&[u8]; 3] = [b"user.", b"trusted.", b"security."];
 
 /// Classifies a name. `None` means an ordinary attribute of a file.
 fn parse(name: &[u8]) -> Option<Name> {
-    let offset = name
-        .strip_prefix(EXTENTS.as_bytes())
-        .and_then(|rest| str::from_utf8(rest).ok()?.parse().ok());
+    let offset_after =
+        |prefix: &str| str::from_utf8(name.strip_prefix(prefix.as_bytes())?).ok()?.parse().ok();
+    let with_offset =
+        offset_after(EXTENTS).map(Name::Extents).or_else(|| offset_after(CHECK).map(Name::Check));
     let setting = S3Setting::of_explicit_xattr(name);
     match name {
-        _ if offset.is_some() => offset.map(Name::Extents),
+        _ if with_offset.is_some() => with_offset,
         _ if setting.is_some() => setting.map(Name::S3),
         _ if name == CLASS.as_bytes() => Some(Name::Class),
         _ if name == CONVERT.as_bytes() => Some(Name::Convert),
@@ -122,6 +127,8 @@ pub enum Get {
     Classes,
     /// See [`EXTENTS`]; with the offset.
     Extents(u64),
+    /// See [`CHECK`]; with the offset.
+    Check(u64),
     /// From the masters, which compute it.
     Computed,
 }
@@ -160,6 +167,7 @@ pub fn to_get(name: &[u8]) -> Result<Get, Errno> {
         Some(Name::Sync) => Ok(Get::Sync),
         Some(Name::Classes) => Ok(Get::Classes),
         Some(Name::Extents(from)) => Ok(Get::Extents(from)),
+        Some(Name::Check(from)) => Ok(Get::Check(from)),
         Some(Name::Computed | Name::S3(_)) => Ok(Get::Computed),
         other => stored(other).map(Get::Stored),
     }

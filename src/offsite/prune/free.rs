@@ -19,19 +19,9 @@ const NEEDED_PERCENT_MIN: u64 = 60;
 /// mirrors. Without the number of a pruning it only counts.
 pub async fn free(archive: &Archive, plan: Plan, number: Option<u64>) -> Result<Report, Error> {
     let Plan { mut report, live, damage } = plan;
-    let needed = |name: PackName| -> u64 {
-        live.ranges(name.folder).of(name.id, name.id).map(|span| span.len).sum()
-    };
     let damaged = BTreeSet::from_iter(damage.objects(&live).map(|(folder, id, _)| (folder, id)));
 
-    let mut listed = archive.listed_packs.clone();
-    // A running sender writes the packs of the next manifest.
-    listed.retain(|(name, _)| !guard!(PRUNE_TAKES_SENDERS_PACKS, name.manifest > archive.newest));
-    listed.sort_unstable();
-    let newest =
-        BTreeMap::from_iter(listed.iter().map(|(name, _)| ((name.folder, name.id), *name)));
-    let is_used = |name: PackName| newest[&(name.folder, name.id)] == name && needed(name) > 0;
-    let (mut used, unused): (Vec<_>, Vec<_>) = listed.into_iter().partition(|it| is_used(it.0));
+    let (mut used, unused) = split_by_use(archive, &live);
     report.freed_bytes += unused.iter().map(|(_, size)| size).sum::<u64>();
     if number.is_some() {
         delete_all(archive, unused.iter().map(|(name, _)| name.to_string()).collect()).await?;
@@ -43,7 +33,7 @@ pub async fn free(archive: &Archive, plan: Plan, number: Option<u64>) -> Result<
     let opened = stream::iter(used).map(open).buffered(REQUESTS_MAX);
     let held = opened.map(|(pack, opened)| (pack, opened.map(|it| it.bytes)));
     for ((name, size), held) in held.collect::<Vec<_>>().await {
-        let needed = needed(name);
+        let needed = needed_bytes(&live, name);
         let left = match (held, number) {
             (Ok(held), _)
                 if needed.saturating_mul(100) >= held.saturating_mul(NEEDED_PERCENT_MIN) =>
@@ -70,6 +60,27 @@ pub async fn free(archive: &Archive, plan: Plan, number: Option<u64>) -> Result<
         delete_all(archive, needless_markers(archive, &damaged)).await?;
     }
     Ok(report)
+}
+
+/// Packs with their lengths, bytes.
+type SizedPacks = Vec<(PackName, u64)>;
+
+fn needed_bytes(live: &Live<'_>, name: PackName) -> u64 {
+    live.ranges(name.folder).of(name.id, name.id).map(|span| span.len).sum()
+}
+
+/// The packs that copies need, and those that may be deleted.
+pub fn split_by_use(archive: &Archive, live: &Live<'_>) -> (SizedPacks, SizedPacks) {
+    let mut listed = archive.listed_packs.clone();
+    // A running sender writes the packs of the next manifest.
+    listed.retain(|(name, _)| !guard!(PRUNE_TAKES_SENDERS_PACKS, name.manifest > archive.newest));
+    listed.sort_unstable();
+
+    let newest =
+        BTreeMap::from_iter(listed.iter().map(|(name, _)| ((name.folder, name.id), *name)));
+    let is_used =
+        |name: PackName| newest[&(name.folder, name.id)] == name && needed_bytes(live, name) > 0;
+    listed.into_iter().partition(|(name, _)| is_used(*name))
 }
 
 /// Replaces a damaged pack if copies need only nodes of it, which the other folder has too.

@@ -1,9 +1,9 @@
 //! A small file at the top of a target that lets an interrupted restore go on with the same copy, and in
 //! the middle of a large file. It is removed when the restore ends.
 
+use super::presence::{Replacing, is_own_file};
 use crate::pb;
 use mooseng_core::seam::paths::{Entered, OpenFile, Purpose, system};
-use mooseng_core::seam::rng::random_u64;
 use prost::Message;
 use std::ffi::OsStr;
 use std::io;
@@ -28,22 +28,59 @@ pub struct Journal {
     pub is_resumed: bool,
 }
 
+/// One run of the command.
+#[derive(Clone, Copy)]
+pub struct Attempt<'a> {
+    /// The number of the copy, and the time by which the user has chosen it.
+    pub copy: u64,
+    pub at: &'a str,
+    /// Changes with each start of the machine.
+    pub boot: &'a str,
+    pub overwrites: bool,
+}
+
 impl Journal {
     /// The caller's journal in `top` for the same store and path as in `new`. Otherwise one with that state,
-    /// which [`Journal::save`] then creates.
-    pub fn find(top: &Entered, new: pb::Journal) -> io::Result<Journal> {
+    /// which [`Journal::save`] then creates under a name with the random `nonce`.
+    pub fn find(top: &Entered, new: pb::Journal, mut nonce: u64) -> io::Result<Journal> {
         let target_inode = system().stat(&top.join("."))?.ino;
         let new = pb::Journal { target_inode, ..new };
         let key = |it: &pb::Journal| (it.store.clone(), it.only.clone(), it.target_inode);
         for entry in system().open_listing(&top.join("."))? {
             let name = entry?.name();
-            if let Some(nonce) = nonce_in(&name)
-                && let Some(state) = read(&top.join(&name)).filter(|old| key(old) == key(&new))
-            {
-                return Ok(Journal { top: top.clone(), nonce, state, is_resumed: true });
+            let Some(found) = nonce_in(&name) else { continue };
+            let path = top.join(&name);
+            if let Some(state) = read(&path).filter(|old| key(old) == key(&new)) {
+                return Ok(Journal { top: top.clone(), nonce: found, state, is_resumed: true });
+            }
+
+            // A command was killed before its first write. Its file would stay for ever.
+            if system().stat(&path).is_ok_and(|it| it.size == 0 && is_own_file(&it)) {
+                nonce = found;
             }
         }
-        Ok(Journal { top: top.clone(), nonce: random_u64(), state: new, is_resumed: false })
+        Ok(Journal { top: top.clone(), nonce, state: new, is_resumed: false })
+    }
+
+    /// Begins an attempt, and returns which names of the target it replaces.
+    pub fn begin(&mut self, attempt: Attempt<'_>) -> Replacing {
+        let state = &mut self.state;
+        if state.copy != attempt.copy {
+            state.copy = attempt.copy;
+            state.at = attempt.at.to_owned();
+            state.partial_inode = 0;
+            state.changed_dir = 0;
+        }
+        // An attempt that has ended has synced its files.
+        if state.has_ended {
+            state.boot = attempt.boot.to_owned();
+        }
+
+        match attempt.overwrites {
+            true => Replacing::Everything,
+            false if state.boot != attempt.boot => Replacing::RestoredSince(state.began_ns),
+            false => Replacing::Nothing,
+        }
     }
 
     /// The path of the file.

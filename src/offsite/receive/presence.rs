@@ -2,8 +2,9 @@
 
 use super::journal::Journal;
 use crate::Entry;
+use mooseng_core::guard;
 use mooseng_core::pb::{AdminAnswer, ChunkInfo, admin_answer::Answer};
-use mooseng_core::posix::xattrs::EXTENTS;
+use mooseng_core::posix::xattrs::{CHECK, EXTENTS};
 use mooseng_core::seam::paths::{Entered, Purpose, Stat, system};
 use prost::Message;
 use std::collections::BTreeSet;
@@ -103,7 +104,9 @@ pub(super) fn check_present(entry: &Entry, place: &Path) -> Result<(), String> {
     if awaits_chunkservers(place) {
         return Err("the target's file cannot be read: its chunkservers are down".to_owned());
     }
-    if let Some(error) = read_through(place).err().filter(|error| !is_closed(error)) {
+    let read = guard!(CACHED_FILE_COUNTS_AS_RESTORED, true).then(|| check_on_mount(place));
+    let read = read.flatten().unwrap_or_else(|| read_through(place));
+    if let Some(error) = read.err().filter(|error| !is_closed(error)) {
         return Err(format!("the target's file cannot be read: {error}"));
     }
 
@@ -138,6 +141,19 @@ fn awaits_chunkservers(place: &Path) -> bool {
             _ if page.chunks.iter().any(is_unreadable) => return true,
             Some(end) => from = end,
             None => return false,
+        }
+    }
+}
+
+/// Has a MooseNG mount read the file from its chunkservers, because the mount's cache would hide lost
+/// bytes. `None` on other filesystems and on older mounts.
+fn check_on_mount(place: &Path) -> Option<io::Result<()>> {
+    let mut from: u64 = 0;
+    loop {
+        match system().xattr(place, format!("{CHECK}{from}").as_bytes()) {
+            Ok(next) if next.is_empty() => return Some(Ok(())),
+            Ok(next) => from = str::from_utf8(&next).ok()?.parse().ok().filter(|it| *it > from)?,
+            Err(error) => return (error.raw_os_error() == Some(libc::EIO)).then_some(Err(error)),
         }
     }
 }

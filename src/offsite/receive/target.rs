@@ -5,14 +5,17 @@
 
 use super::Step;
 use super::attributes::{self, stat_of};
+use super::extras::CopiedNames;
 use super::journal::Journal;
 use super::presence::{Presence, Replacing, check_present, is_own_file};
 use crate::{Entry, Error, Harm};
+use mooseng_core::limits::NAME_BYTES_MAX;
 use mooseng_core::posix::xattrs::CLASS;
 use mooseng_core::seam::paths::{Entered, OpenFile, Purpose, Stat, system};
-use mooseng_trees::{is_private_object, is_public_bucket, mark_private, reach};
+use mooseng_core::shrunk;
+use mooseng_trees::{is_on_mount, is_private_object, is_public_bucket, mark_private, reach};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -24,8 +27,17 @@ const PARTIAL: &str = ".partial";
 /// The journal records the progress in a file after so many bytes.
 const CHECKPOINT_BYTES: u64 = 32 << 20;
 
+/// The name of what is left of a file. A long name loses its end.
+fn partial_name(name: &OsStr) -> OsString {
+    let room = NAME_BYTES_MAX - PARTIAL.len();
+    let end = name.to_str().map_or(room.min(name.len()), |text| text.floor_char_boundary(room));
+    let mut partial = OsStr::from_bytes(&name.as_bytes()[..end]).to_owned();
+    partial.push(PARTIAL);
+    partial
+}
+
 /// What a restore has done.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Counts {
     /// Names that it has made, and the bytes that it has written.
     pub names: u64,
@@ -42,6 +54,9 @@ pub struct Counts {
     pub without_s3_settings: u64,
     /// Directories of the target that are public buckets.
     pub public_buckets: u64,
+    /// Names in restored directories that the copy lacks, and the first of them.
+    pub extra: u64,
+    pub first_extra: Option<PathBuf>,
 }
 
 /// The inode that is being written under a temporary name.
@@ -74,6 +89,8 @@ struct OpenDir {
     partial: Vec<Unnamed>,
     /// The storage class that its new files inherit, by the id in the copy.
     class: u32,
+    /// `None` if the directory is new, or lies above the path that is restored.
+    copied: Option<CopiedNames>,
 }
 
 /// How a restore treats the target.
@@ -161,8 +178,21 @@ impl<T: FnMut(&Path, &str)> Target<T> {
         }
     }
 
-    /// Records the progress in the open file, for a restore that cannot go on now.
-    pub fn checkpoint(&mut self) -> io::Result<()> {
+    /// Ends an attempt, which may have been cut short by the store.
+    pub fn finish(mut self) -> io::Result<Counts> {
+        self.checkpoint()?;
+        self.sync_mount()?;
+        Ok(self.counts)
+    }
+
+    /// Most kernels do not pass syncfs(2) on to a MooseNG mount.
+    fn sync_mount(&self) -> io::Result<()> {
+        let top = self.top.join(".");
+        if is_on_mount(&top) { mooseng_trees::sync(&top) } else { Ok(()) }
+    }
+
+    /// Records the progress in the open file.
+    fn checkpoint(&mut self) -> io::Result<()> {
         let Some(Unnamed { entry, file: Some(file), loss: None, written, recorded, .. }) =
             &mut self.unnamed
         else {
@@ -188,6 +218,15 @@ impl<T: FnMut(&Path, &str)> Target<T> {
                 _ => {}
             }
             return Ok(());
+        }
+
+        if let Step::Enter(entry)
+        | Step::Begin(entry)
+        | Step::Resume(entry, _)
+        | Step::Link(entry, _)
+        | Step::Present(entry, _) = &step
+        {
+            self.note_name(entry.name().as_ref());
         }
         match step {
             Step::Enter(dir) => self.enter(&dir).or_else(|error| {
@@ -216,6 +255,12 @@ impl<T: FnMut(&Path, &str)> Target<T> {
                 self.fail(&path, &loss.to_string());
                 Ok(())
             }
+        }
+    }
+
+    fn note_name(&mut self, name: &OsStr) {
+        if let Some(copied) = self.open.last_mut().and_then(|dir| dir.copied.as_mut()) {
+            copied.add(name);
         }
     }
 
@@ -295,12 +340,16 @@ impl<T: FnMut(&Path, &str)> Target<T> {
             Ok(found) if found.is_dir() => self.fate_of(dir, found, overwrites),
             _ => Fate::Restored,
         };
+        let may_have_extras =
+            found.as_ref().is_ok_and(Stat::is_dir) && dir.path.starts_with(&self.options.only);
 
         match found {
             Ok(found) if found.is_dir() => {
                 self.make_volume(dir)?;
-                if self.journal.state.changed_dir == dir.id && fate == Fate::Restored {
-                    // The journal is about to name another directory.
+                let is_rewritten = matches!(self.options.replacing, Replacing::RestoredSince(_));
+                let was_changed = self.journal.state.changed_dir == dir.id;
+                if fate == Fate::Restored && (was_changed || is_rewritten) {
+                    // After another kill, only this mark tells that the directory is unfinished.
                     let _ = system().chmod(&place, UNFINISHED);
                 } else if fate != Fate::Untouched
                     && found.mode & 0o700 != 0o700
@@ -329,7 +378,12 @@ impl<T: FnMut(&Path, &str)> Target<T> {
         if fate == Fate::Restored {
             self.choose_class(dir, &self.dir.join("."));
         }
-        self.open.push(OpenDir { fate, partial: Vec::new(), class: dir.inode.class.unwrap_or(0) });
+        self.open.push(OpenDir {
+            fate,
+            partial: Vec::new(),
+            class: dir.inode.class.unwrap_or(0),
+            copied: may_have_extras.then(CopiedNames::default),
+        });
         Ok(())
     }
 
@@ -339,11 +393,13 @@ impl<T: FnMut(&Path, &str)> Target<T> {
             && (found.uid == system().user()
                 || (self.journal.is_resumed && found.uid == dir.inode.uid));
         let is_as_in_copy = (found.mode, found.mtime_ns) == (dir.inode.mode, dir.inode.mtime_ns);
+        let is_from_last_boot = matches!(self.options.replacing, Replacing::RestoredSince(began_ns)
+                if found.born_ns.is_some_and(|born_ns| born_ns >= began_ns));
         // A power cut may have come between mkdir(2) and the mark, and taken the journal's note with it.
-        let is_just_made = matches!(self.options.replacing, Replacing::RestoredSince(began_ns)
-                if found.born_ns.is_some_and(|born_ns| born_ns >= began_ns && born_ns == found.mtime_ns))
+        let is_just_made = found.born_ns == Some(found.mtime_ns)
             && (found.mode & 0o5777, found.uid) == (0o700, system().user());
-        if overwrites || is_marked || is_just_made || state.changed_dir == dir.id {
+        let is_rewritten = is_from_last_boot && (is_just_made || is_as_in_copy);
+        if overwrites || is_marked || is_rewritten || state.changed_dir == dir.id {
             Fate::Restored
         } else if is_as_in_copy
             && dir.path.starts_with(&self.options.only)
@@ -385,10 +441,19 @@ impl<T: FnMut(&Path, &str)> Target<T> {
     }
 
     fn leave(&mut self, dir: &Entry) -> io::Result<()> {
-        let OpenDir { fate, partial, .. } = self.open.pop().expect("a directory is open");
-        partial.into_iter().for_each(|file| self.name_partial(file));
+        let OpenDir { fate, partial, mut copied, .. } =
+            self.open.pop().expect("a directory is open");
+        for file in partial {
+            let name = self.name_partial(file);
+            copied.iter_mut().for_each(|copied| copied.add(&name));
+        }
         if self.journal.is_resumed {
             self.remove_leftovers();
+        }
+        let place = self.dir.join(".");
+        for name in copied.iter().flat_map(|it| it.others(&place, &self.journal)) {
+            self.counts.extra += 1;
+            self.counts.first_extra.get_or_insert_with(|| dir.path.join(name));
         }
 
         let Some(parent) = dir.path.parent() else { return self.leave_top(dir, fate) };
@@ -402,6 +467,8 @@ impl<T: FnMut(&Path, &str)> Target<T> {
     }
 
     fn leave_top(&mut self, top: &Entry, fate: Fate) -> io::Result<()> {
+        // The journal must stay until all files are durable.
+        self.sync_mount()?;
         for (dir, fate) in std::mem::take(&mut self.closed) {
             self.finish_dir(&dir, &reach(&self.top.join("."), &dir.path)?, fate);
         }
@@ -431,6 +498,8 @@ impl<T: FnMut(&Path, &str)> Target<T> {
         match fate {
             Fate::Restored => {
                 self.announce_change(dir);
+                // The mode replaces the mark, so the times must be right by then.
+                let _ = system().set_times(place, &stat_of(dir));
                 self.give(dir, place);
                 // A user may change the directory from now on.
                 self.journal.state.changed_dir = 0;
@@ -446,10 +515,10 @@ impl<T: FnMut(&Path, &str)> Target<T> {
     }
 
     /// The file keeps mode 600 and gets another name, so that no program takes it for the whole one.
-    fn name_partial(&mut self, Unnamed { entry, place, loss, .. }: Unnamed) {
-        let mut partial = self.dir.join(entry.name()).into_os_string();
-        partial.push(PARTIAL);
-        let rest = match system().rename(&place, partial.as_ref(), false) {
+    /// Returns that name.
+    fn name_partial(&mut self, Unnamed { entry, place, loss, .. }: Unnamed) -> OsString {
+        let partial = partial_name(entry.name().as_ref());
+        let rest = match system().rename(&place, &self.dir.join(&partial), false) {
             Ok(()) => format!("the rest is in the file with {PARTIAL} behind its name"),
             Err(error) => {
                 let _ = system().remove(&place, false);
@@ -458,6 +527,7 @@ impl<T: FnMut(&Path, &str)> Target<T> {
         };
         let loss = loss.expect("the file lacks bytes");
         self.fail(&entry.path, &format!("it lacks bytes: {loss}; {rest}"));
+        partial
     }
 
     /// Removes the unfinished files that an earlier attempt has left in the open directory.
@@ -547,7 +617,7 @@ impl<T: FnMut(&Path, &str)> Target<T> {
 
         self.counts.bytes += bytes.len() as u64;
         *written += bytes.len() as u64;
-        let is_due = *written - *recorded >= CHECKPOINT_BYTES;
+        let is_due = *written - *recorded >= shrunk!(CHECKPOINT_BYTES, 8 << 10);
         let done =
             file.write(at, bytes).and_then(|()| if is_due { self.checkpoint() } else { Ok(()) });
         done.or_else(|error| {

@@ -6,8 +6,9 @@ use super::volumes::{self, Volumes};
 use crate::cli::Common;
 use futures_util::StreamExt;
 use mooseng_core::seam::paths::Entered;
-use mooseng_offsite::receive::journal::Journal;
-use mooseng_offsite::receive::presence::{Replacing, presence};
+use mooseng_core::seam::rng::random_u64;
+use mooseng_offsite::receive::journal::{Attempt, Journal};
+use mooseng_offsite::receive::presence::presence;
 use mooseng_offsite::receive::target::{Counts, Options, Target};
 use mooseng_offsite::receive::{Step, may_have, steps};
 use mooseng_offsite::{Archive, Copies, pb};
@@ -105,7 +106,8 @@ pub(super) async fn restore(
         boot: boot_id(),
         ..Default::default()
     };
-    let earlier = hold(&target.join(".")).and_then(|dir| Journal::find(&dir, new.clone())).ok();
+    let find_journal = |dir: &Entered| Journal::find(dir, new.clone(), random_u64());
+    let earlier = hold(&target.join(".")).and_then(|dir| find_journal(&dir)).ok();
     let resumed = earlier.as_ref().map(|it| resumed_copy(args, copies, it, target)).transpose()?;
     let copy = resumed.flatten().map_or_else(|| choose(args, copies), Ok)?;
     if !may_have(archive, latest.top, copy, &only).await.map_err(failed)? {
@@ -123,20 +125,21 @@ pub(super) async fn restore(
     }
 
     let (dir, is_new) = open_target(target, args.only.is_none()).map_err(unwritable)?;
-    let mut journal = earlier.map_or_else(|| Journal::find(&dir, new), Ok).map_err(unwritable)?;
+    let mut journal = earlier.map_or_else(|| find_journal(&dir), Ok).map_err(unwritable)?;
     let _lock = lock(&journal, target)?;
-    switch_to(&mut journal, copy, args);
-
-    let replacing = match args.overwrite {
-        true => Replacing::Everything,
-        false if journal.state.boot != boot_id() && !journal.state.has_ended => {
-            Replacing::RestoredSince(journal.state.began_ns)
-        }
-        false => Replacing::Nothing,
-    };
-    if journal.state.has_ended {
-        journal.state.boot = boot_id();
+    if journal.is_resumed && journal.state.copy != copy.number {
+        eprintln!(
+            "mooseng: the directory has an interrupted restore of copy {}, whose files stay beside those of copy {}",
+            journal.state.copy, copy.number
+        );
     }
+
+    let replacing = journal.begin(Attempt {
+        copy: copy.number,
+        at: args.at.as_deref().unwrap_or_default(),
+        boot: &boot_id(),
+        overwrites: args.overwrite,
+    });
     let presence = presence(dir.clone(), replacing, journal.clone());
     let mut batches = std::pin::pin!(steps(archive, latest.top, copy, &only, presence));
 
@@ -175,24 +178,6 @@ fn lock(journal: &Journal, target: &Path) -> Result<Option<File>, Fail> {
     Ok(file)
 }
 
-fn switch_to(journal: &mut Journal, copy: &pb::Copy, args: &Args) {
-    let state = &mut journal.state;
-    if state.copy == copy.number {
-        return;
-    }
-
-    if journal.is_resumed {
-        eprintln!(
-            "mooseng: the directory has an interrupted restore of copy {}, whose files stay beside those of copy {}",
-            state.copy, copy.number
-        );
-    }
-    state.copy = copy.number;
-    state.at = args.at.clone().unwrap_or_default();
-    state.partial_inode = 0;
-    state.changed_dir = 0;
-}
-
 /// Carries out the steps, and then syncs the filesystem.
 fn write(
     dir: Entered,
@@ -218,10 +203,9 @@ fn write(
         }
     }
 
-    // A file is still open only if the store has failed.
-    target.checkpoint()?;
+    let counts = target.finish()?;
     rustix::fs::syncfs(synced)?;
-    Ok(target.counts)
+    Ok(counts)
 }
 
 fn tell(
@@ -239,11 +223,13 @@ fn tell(
         reduced,
         without_s3_settings,
         public_buckets,
+        extra,
+        first_extra,
     } = counts;
     let value = json!({
         "copy": Copy::from(copy), "names": names, "bytes": bytes, "present": present, "taken": taken,
         "failed": failed, "reduced": reduced, "without_s3_settings": without_s3_settings,
-        "settings": volumes,
+        "extra": extra, "settings": volumes,
     });
     let there = if present > 0 { format!("; {present} were there already") } else { String::new() };
     let text = format!(
@@ -256,6 +242,13 @@ fn tell(
     volumes.filter(|_| !common.json).inspect(|report| report.print());
     let failures = volumes.map_or(&[][..], |report| &report.failures);
     failures.iter().for_each(|why| eprintln!("not restored: {}", out::plain(why)));
+    if let Some(first) = first_extra {
+        eprintln!(
+            "mooseng: the directory also has {extra} names that copy {} lacks, such as {}; for the copy alone, restore into an empty directory",
+            copy.number,
+            out::path(Path::new("/").join(first).as_os_str().as_bytes())
+        );
+    }
     if reduced > 0 {
         eprintln!(
             "mooseng: {reduced} names lack their owner or an extended attribute; these need root, and a filesystem that has them"

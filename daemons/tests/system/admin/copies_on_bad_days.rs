@@ -274,4 +274,55 @@ fn the_journal_of_a_restore_goes_only_after_the_files_are_durable() {
         "echo x > m/file; {SEND}; strace -fo calls -e trace=syncfs,unlinkat,?unlink {RECEIVE} back"
     ));
     assert_eq!(shell.ok("grep -om 2 'syncfs(\\|[.]journal' calls"), "syncfs(\n.journal\n");
+
+    // The kernel does not pass syncfs(2) on to a mount.
+    shell.ok(&format!("strace -fo calls -e trace=lgetxattr,unlinkat,?unlink {RECEIVE} m/back"));
+    let calls = shell.ok("grep -o 'mooseng[.]sync\\|[.]journal' calls");
+    assert_eq!(calls, "mooseng.sync\n.journal\nmooseng.sync\n");
+}
+
+#[test]
+fn a_restore_into_a_mount_trusts_no_cache() {
+    let _turn = turn();
+    let mut shell = Shell::new("warm-shell");
+    let (mut cluster, _mount) = shell.cluster("warm", Options::new(1, 2));
+    shell.ok(&format!("head -c 9000000 /dev/urandom > m/file; {SEND}; {RECEIVE} m/back"));
+    assert_eq!(shell.json(&format!("cmp m/file m/back/file; {RECEIVE} m/back"))["present"], 1);
+
+    cluster.chunkservers.fill_with(|| None);
+    shell.fails(&format!("{RECEIVE} m/back"), &["/file", "cannot be read"]);
+}
+
+#[test]
+fn a_restore_names_what_another_copy_has_left_in_the_directory() {
+    let _turn = turn();
+    let mut shell = Shell::new("extra-shell");
+    let (_cluster, _mount) = shell.cluster("extra", Options::new(1, 2));
+    shell.ok(&format!("mkdir m/dir; touch m/dir/old m/kept; {SEND}; {RECEIVE} back"));
+    assert_eq!(shell.json(&format!("{RECEIVE} back"))["extra"], 0);
+
+    let said = shell.ok(&format!("rm m/dir/old; {SEND}; {RECEIVE} back 2>&1"));
+    assert!(said.contains("also has 1 names") && said.contains("/dir/old"), "{said}");
+    assert_eq!(shell.json(&format!("{RECEIVE} back --only kept"))["extra"], 0);
+}
+
+#[test]
+fn a_directory_that_a_restore_made_just_before_a_power_cut_is_finished() {
+    let _turn = turn();
+    let mut shell = Shell::new("power-shell");
+    let (_cluster, _mount) = shell.cluster("power", Options::new(1, 2));
+    shell.ok(&format!("head -c 3000000 /dev/urandom > m/large; mkdir -m 751 m/zoe; {SEND}"));
+
+    let image = Image::in_memory(&shell.path("small"), "size=1m");
+    shell.fails(&format!("{RECEIVE} small/back"), &["No space left"]);
+    image.remount("size=16m");
+    if shell.ok("stat -c %W small/back") == "0\n" {
+        return mooseng_proptests::skipped("needs birth times on tmpfs");
+    }
+
+    // The directory has outlasted the power cut, but neither its mark nor the journal's note has.
+    shell.ok("mkdir -m 700 small/back/zoe; boot=$(cat /proc/sys/kernel/random/boot_id)
+        sed -i s/$boot/$(cat /proc/sys/kernel/random/uuid)/ small/back/.mooseng-*.journal");
+    shell.ok(&format!("{RECEIVE} small/back"));
+    assert_eq!(shell.ok("stat -c %a small/back/zoe"), "751\n");
 }

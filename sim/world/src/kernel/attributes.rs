@@ -60,8 +60,14 @@ impl Kernel {
     }
 
     /// Changes attributes of the inode that a path leads to.
-    pub(super) async fn change(&self, path: &str, set: SetAttr, attempt: Try) -> Result<(), Errno> {
-        let inode = self.resolve(path, LastLink::Followed, attempt).await?;
+    pub(super) async fn change(
+        &self,
+        path: &str,
+        last: LastLink,
+        set: SetAttr,
+        attempt: Try,
+    ) -> Result<(), Errno> {
+        let inode = self.resolve(path, last, attempt).await?;
         if set.size.is_some() {
             match inode.kind() {
                 FileKind::Regular => self.check_rights(&inode, attempt.thread).await?,

@@ -5,6 +5,7 @@
 //! simulation: only one of the two runs at a time, and the seed still decides everything.
 
 use super::inode::Inode;
+use super::walk::LastLink;
 use super::{
     Fd, O_CREAT, O_EXCL, O_NOFOLLOW, O_RDONLY, O_TRUNC, O_WRONLY, Process, RENAME_NOREPLACE,
 };
@@ -310,7 +311,7 @@ struct Model;
 
 impl Model {
     fn change(path: &Path, set: SetAttr) -> io::Result<()> {
-        at!(p, path, p.change(&path, set).await)
+        at!(p, path, p.change(&path, LastLink::Kept, set).await)
     }
 }
 
@@ -456,6 +457,10 @@ impl System for Model {
     }
 
     fn xattr_names(&self, path: &Path) -> io::Result<Vec<Vec<u8>>> {
+        // The model's symbolic links have no attributes.
+        if self.stat(path)?.is_symlink() {
+            return Ok(Vec::new());
+        }
         Ok(at!(p, path, p.listxattr(&path).await)?.into_iter().map(Vec::from).collect())
     }
 

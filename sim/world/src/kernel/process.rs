@@ -287,17 +287,24 @@ impl Process {
     }
 
     pub async fn chmod(&self, path: &str, mode: u32) -> Result<(), Errno> {
-        self.change(path, SetAttr { mode: Some(mode), ..SetAttr::default() }).await
+        self.change(path, LastLink::Followed, SetAttr { mode: Some(mode), ..SetAttr::default() })
+            .await
     }
 
     /// Sets both times: to this one, in nanoseconds since 1970, or to the current time.
     pub async fn utimens(&self, path: &str, time: Option<i64>) -> Result<(), Errno> {
         let time = Some(time.map_or(SetTime::Now, SetTime::At));
-        self.change(path, SetAttr { atime: time, mtime: time, ..SetAttr::default() }).await
+        self.change(
+            path,
+            LastLink::Followed,
+            SetAttr { atime: time, mtime: time, ..SetAttr::default() },
+        )
+        .await
     }
 
     pub async fn truncate(&self, path: &str, size: u64) -> Result<(), Errno> {
-        self.change(path, SetAttr { size: Some(size), ..SetAttr::default() }).await
+        self.change(path, LastLink::Followed, SetAttr { size: Some(size), ..SetAttr::default() })
+            .await
     }
 
     pub async fn setxattr(&self, path: &str, name: &str, value: &[u8]) -> Result<(), Errno> {
@@ -331,9 +338,16 @@ impl Process {
         kernel.call(self.begin(), async |attempt| kernel.xattr(path, name, attempt).await).await
     }
 
-    pub(super) async fn change(&self, path: &str, set: SetAttr) -> Result<(), Errno> {
+    pub(super) async fn change(
+        &self,
+        path: &str,
+        last: LastLink,
+        set: SetAttr,
+    ) -> Result<(), Errno> {
         let kernel = &self.kernel;
-        kernel.call(self.begin(), async |attempt| kernel.change(path, set, attempt).await).await
+        kernel
+            .call(self.begin(), async |attempt| kernel.change(path, last, set, attempt).await)
+            .await
     }
 }
 

@@ -162,6 +162,9 @@ impl Kernel {
         let (sent, call) = self.begin(thread, Request::Getxattr, ino).await;
         match xattrs::to_get(name)? {
             Get::Mount => return sent.frontend.settle(call, Ok(Bytes::new())),
+            Get::Check(from) => {
+                return sent.settled(call, sent.client.check_bytes(ino, from)).await;
+            }
             Get::Sync => {
                 let synced = sent.waited(sent.client.sync_all()).await;
                 return synced.map(|()| Bytes::new()).map_err(|lost| lost.errno);

@@ -152,6 +152,7 @@ pub static SUBJECT: Subject = Subject {
         LOW_LIMITS,
         copies::many::SCENARIO,
         copies::bad_days::SCENARIO,
+        copies::restores::SCENARIO,
         coincidences::SCENARIO,
         coincidences::RENAMES,
         coincidences::GIVEN_UP,

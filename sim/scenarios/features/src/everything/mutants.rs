@@ -68,6 +68,10 @@ pub(super) const ALL: &[Planted] = planted! {
         "a restore downloads the frames of a much changed file again and again";
     PRUNED_COPY_SEEMS_DAMAGED in [copies_on_bad_days 7]:
         "a verification calls a copy damaged that `prune` has dropped meanwhile";
+    STORE_WITHOUT_RESERVE_STAYS_FULL in [copies_on_bad_days 10]:
+        "`prune` cannot free a full store that has no reserve";
+    CACHED_FILE_COUNTS_AS_RESTORED in [restores 4]:
+        "a file whose chunkservers have just died counts as restored, because the mount has cached it";
     SENDER_WAITS_FOR_EACH_LOST_READ in [copies_on_bad_days 8]:
         "a sender waits out a deadline for each read from a dead chunkserver";
     DONOR_COUNTS_IN_QUOTA in [everything 4]:

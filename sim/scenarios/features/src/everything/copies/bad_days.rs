@@ -51,7 +51,7 @@ const SMALL_SIZES: [&str; 9] = [
     "size: mooseng_offsite::receive::planner::BATCH_BYTES",
     "size: mooseng_offsite::send::content::PIECE_BYTES",
 ];
-const CASES: u64 = 9;
+const CASES: u64 = 10;
 const DEAD_SERVERS: u64 = 7;
 const OUTAGE: Duration = Duration::from_secs(600);
 const WRITTEN: u8 = 1;
@@ -99,7 +99,8 @@ async fn work(machine: Machine, judge: Judge, case: u64) {
         5 => site.restore_aged_file().await,
         6 => site.verify_beside_prune().await,
         DEAD_SERVERS => site.send_without_servers(&machine).await,
-        _ => site.report_jobs().await,
+        8 => site.report_jobs().await,
+        _ => site.overfill_store().await,
     }
 }
 
@@ -271,6 +272,40 @@ impl Site {
             self.prune(1).await;
             self.send_and_compare().await;
         }
+    }
+
+    /// The store has no reserve, like one of version 0.5.0, and its quota is exceeded.
+    async fn overfill_store(&mut self) {
+        let exceed_quota = |store: &Scripted| {
+            store.sound.0.lock().retain(|name, _| !name.starts_with("reserve/"));
+            store.script.lock().capacity = Some(store.used_bytes() - 10_000);
+        };
+
+        self.write("/first", 0, 100_000).await;
+        self.send_and_compare().await;
+        self.write("/first", 0, 100_000).await;
+        self.send_and_compare().await;
+        exceed_quota(&self.store);
+        let report = self.prune(1).await;
+        require(report.freed_bytes >= 100_000, || format!("a full store gives {report:?}"));
+        self.judge.compare_all().await;
+
+        self.store.script.lock().capacity = Some(self.store.used_bytes() + 200_000);
+        self.write("/mistake", 0, 400_000).await;
+        require(self.send().await.is_err(), || "a full store takes a copy".to_owned());
+        calm(self.mount.remove("/mistake", false).await);
+        exceed_quota(&self.store);
+
+        // The sender cannot be fenced, so its packs go only on request.
+        let schedule = Schedule { last: 1, ..Default::default() };
+        for drops_unfinished in [false, true] {
+            let options = prune::Options { schedule, drops_unfinished, ..Default::default() };
+            let pruned = prune::prune(&self.open().await, options).await;
+            require(pruned.is_ok() == drops_unfinished, || format!("{options:?}: {pruned:?}"));
+            self.judge.compare_all().await;
+        }
+        self.write("/today", 0, 60_000).await;
+        self.send_and_compare().await;
     }
 
     /// The write of a sender's manifest arrives after another sender and `prune` have run.

@@ -4,6 +4,7 @@
 pub mod bad_days;
 mod judge;
 pub mod many;
+pub mod restores;
 mod scripted_store;
 mod store;
 
