@@ -43,6 +43,8 @@ pub struct Report {
     pub freed_bytes: u64,
     /// Packs that could not be rewritten, and stay as they are.
     pub losses: Vec<Error>,
+    /// Packs that stay larger than needed, because the store has no room to rewrite them.
+    pub unshrunk_packs: u64,
     /// The number of the newest manifest. No sender can use an upload for it or an earlier one.
     pub upto: u64,
 }
@@ -67,7 +69,8 @@ pub async fn prune(archive: &Archive, options: Options) -> Result<Report, Error>
     };
 
     let Recorded { archive, plan, number } = recorded;
-    delete_all(&archive, outdated(&archive, &plan)).await?;
+    let outdated = [outdated_manifests(&archive, &plan), outdated_prunings(&archive)].concat();
+    delete_all(&archive, outdated).await?;
     let report = free::free(&archive, plan, Some(number)).await?;
     reserve::forget_reports(objects, report.upto).await?;
     reserve::keep(objects).await?;
@@ -134,22 +137,32 @@ fn kept_manifests(plan: &Plan) -> BTreeSet<u64> {
     plan.report.kept.iter().map(|copy| copy.number).chain([plan.report.upto]).collect()
 }
 
-/// The manifests, prunings and ballots that the new pruning makes needless.
-fn outdated(archive: &Archive, plan: &Plan) -> Vec<String> {
+/// The manifests that the plan drops, with their ballots.
+fn outdated_manifests(archive: &Archive, plan: &Plan) -> Vec<String> {
     let kept = kept_manifests(plan);
     let manifests = archive.manifests.keys().filter(|it| !kept.contains(it));
     let manifests = manifests.chain(&archive.dropped).map(|old| numbered(COPIES, *old));
-    let prunings = archive.prunings.keys().map(|old| numbered(PRUNES, *old));
 
     // The values of a kept manifest stay: they keep a late rival from replacing it, and are its spares.
-    let is_needless = |ballot: &Ballot| match ballot.slot {
-        Slot { folder: COPIES, number } => {
-            number <= archive.newest && !(ballot.has_value && kept.contains(&number))
-        }
-        Slot { number, .. } => archive.prunings.keys().next_back() >= Some(&number),
+    let is_needless = |ballot: &Ballot| {
+        let Slot { folder, number } = ballot.slot;
+        folder == COPIES
+            && number <= archive.newest
+            && !(ballot.has_value && kept.contains(&number))
     };
     let ballots = archive.ballots.names().filter(is_needless).map(|ballot| ballot.to_string());
-    manifests.chain(prunings).chain(ballots).collect()
+    manifests.chain(ballots).collect()
+}
+
+/// The prunings that a new one makes needless, with their ballots.
+fn outdated_prunings(archive: &Archive) -> Vec<String> {
+    let prunings = archive.prunings.keys().map(|old| numbered(PRUNES, *old));
+    let is_needless = |ballot: &Ballot| {
+        ballot.slot.folder == PRUNES
+            && archive.prunings.keys().next_back() >= Some(&ballot.slot.number)
+    };
+    let ballots = archive.ballots.names().filter(is_needless).map(|ballot| ballot.to_string());
+    prunings.chain(ballots).collect()
 }
 
 async fn delete_all(archive: &Archive, names: Vec<String>) -> Result<(), Error> {

@@ -74,6 +74,8 @@ pub struct Fetcher {
     /// Where the last small file was that the cache lacked, and the last chunk in which reading
     /// ahead has failed.
     missed: Mutex<((ChunkId, u64), ChunkId)>,
+    /// When [`Fetcher::check`] has last found bytes unreadable.
+    check_failed: Mutex<Option<Mono>>,
     pub disk: OnceLock<Arc<DiskCache>>,
     pub replicas: Replicas,
 }
@@ -99,6 +101,7 @@ impl Fetcher {
             chunks: Mutex::default(),
             under_way: Mutex::default(),
             missed: Mutex::default(),
+            check_failed: Mutex::default(),
             disk: OnceLock::new(),
         });
         let weak = Arc::downgrade(&fetcher);
@@ -177,7 +180,15 @@ impl Fetcher {
         while low < end {
             let high = (low / READ_BYTES * READ_BYTES + READ_BYTES).min(end);
             let _room = self.room(high - low, self.now() + self.limits.operation_deadline).await?;
-            self.fetch(chunk, low, high, self.now() + patience).await?;
+            // A restore checks thousands of files, and must not wait for the same server each time.
+            let has_waited =
+                self.check_failed.lock().is_some_and(|at| self.now().since(at) < patience);
+            let until =
+                self.now() + if has_waited { self.limits.connect_deadline / 10 } else { patience };
+            if let Err(error) = self.fetch(chunk, low, high, until).await {
+                *self.check_failed.lock() = Some(self.now()).filter(|_| error == ReadError::Failed);
+                return Err(error);
+            }
             low = high;
         }
         Ok(())

@@ -18,7 +18,7 @@ const NEEDED_PERCENT_MIN: u64 = 60;
 /// Deletes the packs that no copy needs, rewrites those that are mostly not needed, and replaces lost
 /// mirrors. Without the number of a pruning it only counts.
 pub async fn free(archive: &Archive, plan: Plan, number: Option<u64>) -> Result<Report, Error> {
-    let Plan { mut report, live, damage } = plan;
+    let Plan { mut report, live, damage, .. } = plan;
     let damaged = BTreeSet::from_iter(damage.objects(&live).map(|(folder, id, _)| (folder, id)));
 
     let (mut used, unused) = split_by_use(archive, &live);
@@ -46,6 +46,10 @@ pub async fn free(archive: &Archive, plan: Plan, number: Option<u64>) -> Result<
             (Ok(_), Some(generation)) => rewrite(archive, &live, name, generation).await,
             (Err(error), _) => Err(error),
         };
+        if matches!(left, Err(Error::Full(_))) {
+            report.unshrunk_packs += 1;
+            continue;
+        }
         match bearable(left)? {
             Ok(left) => report.freed_bytes += size.saturating_sub(left),
             Err(loss) => report.losses.push(loss),

@@ -1,40 +1,66 @@
 //! Makes room for the records of a pruning in a store that takes no more bytes.
 
-use super::{Options, Recorded, delete_all, free, plan, record};
+use super::plan::{Plan, plan};
+use super::{Options, Recorded, delete_all, free, outdated_manifests, record};
 use crate::{Archive, Error, reserve};
 use mooseng_core::{guard, mark};
 
 /// Gives up the unfinished copy, and records the pruning. If the reserve does not make enough room, as
-/// in a store of version 0.5.0 or beyond a quota, this deletes packs first.
+/// in a store of version 0.5.0 or beyond a quota, this deletes objects first.
 pub async fn make_room_and_record(archive: &Archive, options: Options) -> Result<Recorded, Error> {
-    let try_record = async || {
-        record(&archive.reopen().await?, Options { drops_unfinished: true, ..options }).await
-    };
+    // An attempt that fails may have decided its pruning, so later plans may no longer see what it drops.
+    let intended = plan(archive, options).await?;
+    let is_senders = |manifest: u64| manifest > archive.newest;
+    let has_unfinished = intended.has_unfinished
+        || archive.listed_packs.iter().any(|(name, _)| is_senders(name.manifest));
+    let mut attempt = Options { drops_unfinished: has_unfinished, ..options };
 
     mark!("reserve of a full store released");
     reserve::release(&archive.packs.objects).await?;
-    match try_record().await {
-        Err(Error::Full(_)) if guard!(STORE_WITHOUT_RESERVE_STAYS_FULL, true) => {}
-        other => return other,
-    }
+    let mut recorded = record(&archive.reopen().await?, attempt).await;
+    let is_full = |recorded: &Result<_, _>| {
+        guard!(STORE_WITHOUT_RESERVE_STAYS_FULL, matches!(recorded, Err(Error::Full(_))))
+    };
 
-    let mut freed_bytes = delete_unused(archive, options, Unfinished::Stays).await?;
-    let mut recorded = try_record().await;
-    if options.drops_unfinished && matches!(recorded, Err(Error::Full(_))) {
-        freed_bytes += delete_unused(archive, options, Unfinished::Goes).await?;
-        recorded = try_record().await;
+    let mut freed_bytes = 0;
+    if is_full(&recorded) {
+        freed_bytes += delete_unused(archive, &intended, Unfinished::Stays).await?;
+        // The manifests that were just deleted count as lost until the pruning is recorded.
+        attempt.drops_damaged = true;
+        recorded = record(&archive.reopen().await?, attempt).await;
+    }
+    if is_full(&recorded) && options.drops_unfinished && has_unfinished {
+        let archive = archive.reopen().await?;
+        // Only a dry plan leaves out an unfinished copy that the newest manifest still has.
+        let without = plan(&archive, Options { is_dry: true, ..attempt }).await?;
+        freed_bytes += delete_unused(&archive, &without, Unfinished::Goes).await?;
+        recorded = record(&archive.reopen().await?, attempt).await;
     }
 
     match recorded {
         Ok(mut recorded) => {
             recorded.plan.report.freed_bytes += freed_bytes;
+            recorded.plan.report.dropped = intended.report.dropped;
             Ok(recorded)
         }
-        Err(full @ Error::Full(_)) if !options.drops_unfinished => Err(Error::Refused(format!(
-            "{full}, or keep fewer copies, or stop all senders and repeat the command with --drop-unfinished"
-        ))),
+        Err(full @ Error::Full(_)) => Err(still_full(&full, &intended, has_unfinished, options)),
         Err(error) => Err(error),
     }
+}
+
+fn still_full(full: &Error, plan: &Plan, has_unfinished: bool, options: Options) -> Error {
+    let mut text = format!("{full}: a few KiB are enough");
+    if has_unfinished && !options.drops_unfinished {
+        text += ", or stop all senders and add --drop-unfinished";
+    }
+    if !plan.report.dropped.is_empty() {
+        let numbers = Vec::from_iter(plan.report.dropped.iter().map(|it| it.number.to_string()));
+        text += &format!(
+            ". The copies {} are deleted, but look damaged until you repeat the command with --drop-damaged",
+            numbers.join(", ")
+        );
+    }
+    Error::Refused(text)
 }
 
 /// What becomes of the packs of a sender that could not be fenced.
@@ -44,22 +70,18 @@ enum Unfinished {
     Goes,
 }
 
-/// Deletes the packs that no kept copy needs, and returns their bytes. Until the pruning is recorded, the
-/// dropped copies look damaged.
+/// Deletes the manifests and packs that no kept copy needs, and returns the bytes of the packs.
 async fn delete_unused(
     archive: &Archive,
-    options: Options,
+    plan: &Plan,
     unfinished: Unfinished,
 ) -> Result<u64, Error> {
     mark!("packs deleted before their pruning is recorded");
-    let archive = archive.reopen().await?;
-    // Only a dry plan leaves out an unfinished copy that the newest manifest still has.
-    let goes = unfinished == Unfinished::Goes;
-    let plan = plan::plan(&archive, Options { is_dry: goes, ..options }).await?;
+    delete_all(archive, outdated_manifests(archive, plan)).await?;
 
-    let (_, mut unused) = free::split_by_use(&archive, &plan.live);
+    let (_, mut unused) = free::split_by_use(archive, &plan.live);
     let senders = archive.listed_packs.iter().filter(|(name, _)| name.manifest > archive.newest);
-    unused.extend(senders.filter(|_| goes));
-    delete_all(&archive, unused.iter().map(|(name, _)| name.to_string()).collect()).await?;
+    unused.extend(senders.filter(|_| unfinished == Unfinished::Goes));
+    delete_all(archive, unused.iter().map(|(name, _)| name.to_string()).collect()).await?;
     Ok(unused.iter().map(|(_, size)| size).sum())
 }

@@ -14,6 +14,8 @@ pub struct Plan {
     pub live: Live<'static>,
     /// Covers at least the ranges of `live`.
     pub damage: Damage,
+    /// The plan keeps a copy that is not finished.
+    pub has_unfinished: bool,
 }
 
 /// The error for a loss that hides what a copy needs.
@@ -75,7 +77,7 @@ pub async fn plan(archive: &Archive, options: Options) -> Result<Plan, Error> {
         upto: archive.newest,
         ..Report::default()
     };
-    Ok(Plan { report, live, damage })
+    Ok(Plan { report, live, damage, has_unfinished: choice.latest.unfinished.is_some() })
 }
 
 /// The copies among which a pruning chooses.

@@ -1,7 +1,7 @@
 //! Finds the names in a directory of the target that the copy lacks. They may be left from the restore
 //! of another copy, so the user must learn of them.
 
-use super::journal::Journal;
+use super::journal::nonce_in;
 use mooseng_core::seam::paths::system;
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -16,13 +16,12 @@ impl CopiedNames {
         self.0.insert(name.as_ref().to_owned());
     }
 
-    /// The directory's other names, without those of the journal and of the filesystem itself.
-    pub fn others(&self, dir: &Path, journal: &Journal) -> impl Iterator<Item = OsString> {
+    /// The directory's other names, without those of journals and of the filesystem itself.
+    pub fn others(&self, dir: &Path) -> impl Iterator<Item = OsString> {
         let names = system().open_listing(dir).into_iter().flatten();
         let names = names.map_while(Result::ok).map(|entry| entry.name());
-        let journal = journal.path();
         names.filter(move |name| {
-            !self.0.contains(name) && journal.file_name() != Some(name) && name != "lost+found"
+            !self.0.contains(name) && nonce_in(name).is_none() && name != "lost+found"
         })
     }
 }

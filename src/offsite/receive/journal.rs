@@ -46,7 +46,13 @@ impl Journal {
         let target_inode = system().stat(&top.join("."))?.ino;
         let new = pb::Journal { target_inode, ..new };
         let key = |it: &pb::Journal| (it.store.clone(), it.only.clone(), it.target_inode);
-        for entry in system().open_listing(&top.join("."))? {
+        // A user may restore a subdirectory of a top that is closed to listings.
+        let listing =
+            system().open_listing(&top.join(".")).or_else(|error| match error.kind() {
+                io::ErrorKind::PermissionDenied => Ok(Box::new(std::iter::empty()) as _),
+                _ => Err(error),
+            })?;
+        for entry in listing {
             let name = entry?.name();
             let Some(found) = nonce_in(&name) else { continue };
             let path = top.join(&name);
@@ -126,7 +132,7 @@ impl Journal {
     }
 }
 
-fn nonce_in(name: &OsStr) -> Option<u64> {
+pub(super) fn nonce_in(name: &OsStr) -> Option<u64> {
     u64::from_str_radix(name.to_str()?.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?, 16).ok()
 }
 

@@ -313,7 +313,11 @@ impl<T: FnMut(&Path, &str)> Target<T> {
     fn refused(&mut self, entry: &Entry, error: io::Error) -> io::Result<()> {
         use ErrorKind::{AlreadyExists, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
         match error.kind() {
-            StorageFull | ReadOnlyFilesystem => {
+            // The last two mean that the target's mount has died.
+            StorageFull
+            | ReadOnlyFilesystem
+            | ErrorKind::NotConnected
+            | ErrorKind::ConnectionAborted => {
                 return Err(io::Error::new(
                     error.kind(),
                     format!("/{}: {error}", entry.path.display()),
@@ -451,7 +455,7 @@ impl<T: FnMut(&Path, &str)> Target<T> {
             self.remove_leftovers();
         }
         let place = self.dir.join(".");
-        for name in copied.iter().flat_map(|it| it.others(&place, &self.journal)) {
+        for name in copied.iter().flat_map(|it| it.others(&place)) {
             self.counts.extra += 1;
             self.counts.first_extra.get_or_insert_with(|| dir.path.join(name));
         }

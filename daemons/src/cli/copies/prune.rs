@@ -77,10 +77,15 @@ pub(crate) fn run(common: &Common, args: &Args) -> Result<(), Fail> {
     };
     super::wait(async {
         let (store, archive) = args.place.open().await?;
+        let directory = store.directory.filter(|_| !args.dry_run);
+        // On a full disk these files may be the only room there is. Their sender fails, and commits nothing.
+        directory
+            .iter()
+            .filter(|_| args.drop_unfinished)
+            .for_each(|it| it.remove_unfinished(u64::MAX));
+
         let report = prune(&archive, options).await.map_err(|error| args.place.failed(&error))?;
-        if let Some(directory) = store.directory.filter(|_| !args.dry_run) {
-            directory.remove_unfinished(report.upto);
-        }
+        directory.inspect(|it| it.remove_unfinished(report.upto));
         tell(common, &report, args.dry_run)
     })
 }
@@ -129,6 +134,12 @@ fn tell(common: &Common, report: &Report, is_dry: bool) -> Result<(), Fail> {
     }
     if !losses.is_empty() {
         return Err(Fail::new("the store is damaged: `mooseng receive --verify` names the files"));
+    }
+    if report.unshrunk_packs > 0 {
+        return Err(Fail::new(format!(
+            "the store has no room to shrink {} objects: free 32 MiB there, and repeat the command",
+            report.unshrunk_packs
+        )));
     }
     Ok(())
 }

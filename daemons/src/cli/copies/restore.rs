@@ -186,7 +186,17 @@ fn write(
     mut batches: Receiver<Vec<Step>>,
 ) -> io::Result<Counts> {
     let bar = super::bar();
-    let synced = File::open(dir.join("."))?;
+    let top = File::open(dir.join(".")).ok();
+    // syncfs(2) needs a descriptor, which a caller without read permission cannot get.
+    let sync = || {
+        top.as_ref().map_or_else(
+            || {
+                rustix::fs::sync();
+                Ok(())
+            },
+            rustix::fs::syncfs,
+        )
+    };
     let tell = |path: &Path, why: &str| complain(&bar, "not restored", path, why);
     let mut target = Target::new(dir, options, journal.clone(), tell);
     // A new journal has its file only now.
@@ -196,7 +206,7 @@ fn write(
         for step in batch {
             // The journal goes with the last step, and must outlast a power cut until all files are durable.
             if matches!(&step, Step::Leave(dir) if dir.path.parent().is_none()) {
-                rustix::fs::syncfs(&synced)?;
+                sync()?;
             }
             target.apply(step)?;
             bar.set_position(target.counts.bytes);
@@ -204,7 +214,7 @@ fn write(
     }
 
     let counts = target.finish()?;
-    rustix::fs::syncfs(synced)?;
+    sync()?;
     Ok(counts)
 }
 
