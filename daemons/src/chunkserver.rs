@@ -10,7 +10,7 @@ use mooseng_core::ids::Uuid;
 use mooseng_process::config::{Config, address};
 use mooseng_process::fail::{self, Fail};
 use mooseng_process::signals::{self, Stop};
-use mooseng_process::{credentials, files, logging};
+use mooseng_process::{credentials, files, host, logging};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -187,6 +187,7 @@ async fn serve(
         }
     };
     tracing::info!(signal, "signal received: the chunkserver stops");
+    server.departure().wait(host::is_stopping).await;
     server.stop().await;
     Ok(())
 }

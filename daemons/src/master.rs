@@ -12,7 +12,7 @@ use mooseng_master::MasterConfig;
 use mooseng_process::config::{Config, address};
 use mooseng_process::fail::{self, Fail};
 use mooseng_process::signals::{self, Stop};
-use mooseng_process::{credentials, files, logging};
+use mooseng_process::{credentials, files, host, logging};
 use mooseng_wire::address::DEFAULT_HOST;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -149,6 +149,9 @@ async fn serve(
         running = RunningMaster::start(plan) => running?,
     };
     let master = running.master();
+    if host::note_start(&dir) {
+        master.note_power_on();
+    }
     let listener = mooseng_process::metrics::listen(metrics, "`metrics` in [node]").await?;
     signals::notify_ready();
     mooseng_process::exposure::warn_if_open(master.trust());
@@ -166,6 +169,13 @@ async fn serve(
         // The log or the tables failed. The process ends at once, so that it writes no more to
         // them.
         reason = failed.recv() => return Err(Fail::new(reason.unwrap_or_default())),
+    }
+
+    let departure = master.departure();
+    tokio::select! {
+        biased;
+        reason = failed.recv() => return Err(Fail::new(reason.unwrap_or_default())),
+        () = departure.wait(host::is_stopping) => {}
     }
     running.stop().await;
     Ok(())

@@ -106,6 +106,7 @@ impl Drive {
             stored_bytes: state.stored_bytes,
             filesystem: self.device.filesystem,
             encryption: self.device.encryption.into(),
+            is_on_root: self.device.is_root,
             device: self.device.name.clone(),
             serial: self.device.serial.clone(),
             traffic: state.per_second.and(state.traffic).map(|(traffic, _)| traffic),

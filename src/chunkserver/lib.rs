@@ -359,6 +359,16 @@ impl Chunkserver {
         self.shared.drives().statuses()
     }
 
+    /// The wait that comes before an orderly [`Chunkserver::stop`].
+    pub fn departure(&self) -> mooseng_wire::Departure {
+        let pool = self.shared.pool.clone();
+        let mut roster = pool.trust().credential().roster().clone();
+        roster.masters.retain(|master| master.voter);
+        let listed = Some(roster.addresses()).filter(|listed| !listed.is_empty());
+        let masters = listed.unwrap_or_else(|| self.shared.config.masters.clone());
+        mooseng_wire::Departure { pool, quorum: masters.len() / 2 + 1, masters }
+    }
+
     /// Answers the requests under way, makes everything durable, and releases the disks.
     pub async fn stop(self) {
         let _ = self.stop.send(true);

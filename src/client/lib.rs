@@ -444,6 +444,12 @@ impl Client {
         self.dir.get_or_init(|| dir.to_owned());
     }
 
+    /// While `is_stopping` says that the host is shutting down, the servers of stopping hosts wait for the
+    /// end of this client.
+    pub fn watch_host(&self, is_stopping: impl Fn() -> bool + Send + Sync + 'static) {
+        self.masters.is_host_stopping.get_or_init(|| Box::new(is_stopping));
+    }
+
     /// Fixes the client's region. By default it is that of the master that answers fastest.
     pub async fn set_region(&self, region: &str) {
         self.masters.nearest.fix(region);

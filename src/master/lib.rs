@@ -46,6 +46,7 @@ pub use node::restore::{RestoreError, RestorePlan, Restored, restore, vet_restor
 pub use node::superblock::{IdentityError, format, found};
 
 use access::authority;
+use chunkservers::power_on::PowerOn;
 use mooseng_admission::{Admission, Keeper, Keeping, NotAdmitted, Process};
 use mooseng_core::ids::{NodeId, Term, Uuid};
 use mooseng_core::latency::Latency;
@@ -55,7 +56,7 @@ use mooseng_core::seam::{self, BoxFuture, Disk, Mono, Mutex, MutexGuard};
 use mooseng_core::trust::credential::Place;
 use mooseng_raft::{Done, FatalHook, Observe, ProposeError, RaftConfig, RaftNode};
 use mooseng_tables::TableError;
-use mooseng_wire::{Pool, Refusal, RefusalCode, Server, address};
+use mooseng_wire::{Departure, Pool, Refusal, RefusalCode, Server, address};
 use mounts::directory_readers::DirectoryReaders;
 use mounts::lock_waits::Refused;
 use mounts::settle::Sharing;
@@ -163,6 +164,7 @@ pub(crate) struct Shared {
     refused_locks: Refused,
     monitor: admin::monitor::Monitor,
     outage: Mutex<node::survey::Outage>,
+    power_on: Mutex<PowerOn>,
     latencies: Latencies,
     backups: admin::Backups,
     taking: jobs::snapshots::Taking,
@@ -205,6 +207,7 @@ struct LeaderState {
     strays: chunkservers::strays::Strays,
     silent_regions: chunkservers::silent_regions::SilentRegions,
     sessions: mounts::sessions::LiveSessions,
+    departures: mounts::departures::Departures,
     terms: mounts::terms::KnownTerms,
     cleared: mounts::recall::Cleared,
     room: mounts::space::Room,
@@ -319,6 +322,7 @@ impl Shared {
             refused_locks: Refused::default(),
             monitor: Default::default(),
             outage: Default::default(),
+            power_on: Mutex::default(),
             latencies: Latencies::default(),
             backups: Default::default(),
             taking: Default::default(),
@@ -477,6 +481,18 @@ impl Master {
     /// this master leads. Stop it before the master.
     pub fn mover_link(&self) -> MoverLink {
         MoverLink { shared: self.shared.clone(), master: seam::Spawner::current() }
+    }
+
+    /// Must be called if this is the master's first start since its host has booted.
+    pub fn note_power_on(&self) {
+        *self.shared.power_on.lock() = PowerOn::Leaderless(self.shared.raft.applied());
+    }
+
+    /// The wait that comes before an orderly [`Master::stop`].
+    pub fn departure(&self) -> Departure {
+        let voters = self.shared.raft.members().into_iter().filter(|member| member.voter);
+        let masters = voters.map(|member| member.address).collect();
+        Departure { pool: self.shared.pool.clone(), masters, quorum: self.shared.raft.quorum() }
     }
 
     /// Stops answering and closes the log. Every acknowledged operation is durable already.

@@ -6,7 +6,7 @@ use crate::admin;
 use crate::chunkservers::{self, digests, reports};
 use crate::leadership::Answer;
 use crate::mounts::batch::submit;
-use crate::mounts::{open_chunk, queries, recall, sessions, settle, watch};
+use crate::mounts::{departures, open_chunk, queries, recall, sessions, settle, watch};
 use crate::node::{moves, succession};
 use mooseng_core::errno::Errno;
 use mooseng_core::pb;
@@ -130,6 +130,10 @@ async fn route(shared: Arc<Shared>, peer: Arc<Peer>, request: Incoming) -> Answe
         calls::Servers::METHOD => {
             gate::mount(&shared, &peer, 0).await?;
             return chunkservers::sample(&shared);
+        }
+        calls::Depart::METHOD => {
+            gate::daemon(&shared, &peer).await?;
+            return departures::depart(&shared, request.decode::<calls::Depart>()?);
         }
         calls::Meet::METHOD => {
             gate::raft(&shared, &peer)?;

@@ -23,6 +23,14 @@ const ELSEWHERE: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)),
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
 ];
+/// Addresses that countless machines have at once, and at which no other machine reaches them: the NAT
+/// of QEMU and VirtualBox, and the bridges of Docker, Podman and libvirt.
+const HOST_LOCAL: [IpAddr; 4] = [
+    IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15)),
+    IpAddr::V4(Ipv4Addr::new(172, 17, 0, 1)),
+    IpAddr::V4(Ipv4Addr::new(10, 88, 0, 1)),
+    IpAddr::V4(Ipv4Addr::new(192, 168, 122, 1)),
+];
 /// For how long the addresses of the peers' host names are kept while the machine's own addresses
 /// stay the same.
 const NAMES_KEPT: Duration = Duration::from_secs(10);
@@ -100,11 +108,13 @@ impl Own {
             self.named = (resolve(peers).await, seam::now() + NAMES_KEPT);
         }
         let numeric = peers.iter().filter_map(|peer| peer.parse().ok());
-        let to_peers = numeric.chain(self.named.0.iter().copied());
+        let mut to_peers: Vec<SocketAddr> = numeric.chain(self.named.0.iter().copied()).collect();
+        // The way to an own address tells nothing, and another machine may have the same one.
+        to_peers.sort_by_key(|peer| interfaces.contains(&peer.ip()));
         let elsewhere = ELSEWHERE.into_iter().map(|ip| SocketAddr::new(ip, 9));
         let source = |target| transport::source_towards(target).transpose();
         Ok(Found {
-            to_peers: to_peers.filter_map(source).collect::<io::Result<_>>()?,
+            to_peers: to_peers.into_iter().filter_map(source).collect::<io::Result<_>>()?,
             by_default: elsewhere.filter_map(source).collect::<io::Result<_>>()?,
             interfaces,
         })
@@ -144,8 +154,9 @@ impl Found {
             IpAddr::V6(ip) => takes_v6 && !ip.is_unicast_link_local(),
         };
         let all = [&self.to_peers, &self.by_default, &self.interfaces].into_iter().flatten();
-        let all: Vec<IpAddr> =
+        let mut all: Vec<IpAddr> =
             all.copied().filter(|ip| is_usable(ip) && !ip.is_loopback()).collect();
+        all.sort_by_key(|ip| HOST_LOCAL.contains(ip));
         let is_local = self.to_peers.iter().all(IpAddr::is_loopback);
         let local = self.to_peers.iter().copied().find(|ip| is_local && is_usable(ip));
         let first = kept.filter(|ip| ip.is_loopback() || all.contains(ip)).or(local);
@@ -180,6 +191,7 @@ mod tests {
             ["127.0.0.1", "", "10.0.1.1", "", "127.0.0.1 10.0.1.1"],
             ["10.0.1.1", "", "10.0.1.1 10.0.2.1", "10.0.2.1", "10.0.2.1 10.0.1.1"],
             ["10.0.1.1", "", "10.0.1.1", "10.0.2.1", "10.0.1.1"],
+            ["", "10.0.2.15", "172.17.0.1 10.0.0.1", "", "10.0.0.1 10.0.2.15 172.17.0.1"],
         ] {
             let [to_peers, by_default, interfaces] = [to_peers, by_default, interfaces].map(ips);
             let found = Found { to_peers, by_default, interfaces };

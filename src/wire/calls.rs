@@ -110,6 +110,8 @@ calls! {
     45 Inspect(InspectRequest) -> InspectReply;
     /// Master to master: send a part of a copy of the tables (in the reply's payload).
     46 CopyTables(CopyTablesRequest) -> CopyTablesReply, bulk: true, asks_for: len;
+    /// Master or chunkserver to leader: may this daemon stop now?
+    47 Depart(DepartRequest) -> DepartReply;
     /// Chunkserver to leader: register this server with its disks.
     64 Register(RegisterRequest) -> RegisterReply;
     /// Chunkserver to leader: this server is alive; the state of its disks.

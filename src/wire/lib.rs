@@ -17,6 +17,7 @@ mooseng_core::assert_same_world!();
 pub mod address;
 pub mod calls;
 mod conn;
+mod departure;
 #[cfg(feature = "sim")]
 mod distant;
 mod error;
@@ -41,6 +42,7 @@ pub mod tls;
 mod transport;
 
 pub use calls::Call;
+pub use departure::Departure;
 pub use error::{ADOPT_FLAG, CallError, Refusal, RefusalCode};
 pub use handshakes::Handshakes;
 pub use memory::Memory;

@@ -97,11 +97,26 @@ impl Mounts {
     }
 }
 
+/// The problem of a mount whose process has ended.
+fn crashed(point: &Path) -> Option<Problem> {
+    mooseng_fuse::is_dead(point).then(|| {
+        let dir = point.display();
+        let text = format!("the process of the mount at {dir} has ended");
+        let remedy = format!(
+            "run `systemctl restart {dir}`, or unmount and mount it; `mooseng setup` makes that automatic"
+        );
+        Problem::own("mount_crashed", Severity::Critical, text, &remedy)
+    })
+}
+
 fn ask(point: &Path) -> Option<(Severity, Option<Problem>, Mount)> {
     let dir = point.display().to_string();
     let read = read_xattr(point, mooseng_client::VERDICT);
     if let Err(Errno::NODATA | Errno::OPNOTSUPP | Errno::ACCESS) = read {
         return None;
+    }
+    if let Some(problem) = read.is_err().then(|| crashed(point)).flatten() {
+        return Some((Severity::Critical, Some(problem), Mount { dir, quota: None }));
     }
     let Ok(Answer::Status(status)) = decode(point, read) else {
         let text = format!("the mount at {dir} gets no answer from the masters");

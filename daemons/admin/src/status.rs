@@ -209,6 +209,9 @@ pub struct Server {
     pub delay_us: u64,
     pub maintenance_seconds: u64,
     pub host: Option<String>,
+    /// Its drain has moved all data, and waits only for the retention time of backups.
+    #[serde(skip)]
+    pub awaits_retention: bool,
 }
 
 /// A disk of a chunkserver.
@@ -245,6 +248,9 @@ pub struct Disk {
     pub written_per_second: Option<u64>,
     /// See [`encryption`].
     pub encryption: Option<&'static str>,
+    /// It lies on the root filesystem of its host. Older servers do not say so.
+    #[serde(skip)]
+    pub is_on_root: bool,
 }
 
 impl Masters {
@@ -368,6 +374,7 @@ impl From<pb::ServerStatus> for Server {
             read_per_second: disk.per_second.map(|it| it.read_bytes),
             written_per_second: disk.per_second.map(|it| it.written_bytes),
             encryption: encryption(disk.encryption()),
+            is_on_root: disk.is_on_root,
         };
         Server {
             server: server.server,
@@ -382,6 +389,7 @@ impl From<pb::ServerStatus> for Server {
             version: known(server.version),
             delay_us: server.delay_us,
             host: known(server.host),
+            awaits_retention: server.drain_wait == i32::from(pb::DrainWait::Delay),
             maintenance_seconds: server.maintenance_ms.div_ceil(1000),
         }
     }

@@ -5,6 +5,7 @@
 
 mod by_mount;
 mod cache;
+mod keeper;
 pub mod metrics;
 pub mod predecessors;
 pub mod socket;
@@ -22,7 +23,7 @@ use mooseng_core::errno::Errno;
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::Greeting;
 use mooseng_fuse::{MountConfig, MountError, Mounted};
-use mooseng_process::config::{Config, address};
+use mooseng_process::config::{Config, MASTER_LISTEN, address};
 use mooseng_process::fail::{self, Fail};
 use mooseng_process::signals::{self, Stop};
 use mooseng_process::{credentials, files, logging};
@@ -79,6 +80,9 @@ pub struct Cli {
     /// Serve the running mount at DIR in place of its process, which must have the same export
     #[arg(long)]
     takeover: bool,
+    /// Restart the systemd unit of the mount at DIR whenever its process has crashed
+    #[arg(long, hide = true)]
+    keep: bool,
     /// Serve the mount at DIR whose process has crashed; its connection comes on standard input
     #[arg(long, hide = true, requires = "foreground")]
     after_crash: bool,
@@ -120,6 +124,10 @@ fn run(cli: &Cli) -> Result<u8, Fail> {
         };
         return takeover::upgrade(dir.as_ref()).map(|()| 0);
     }
+    if let (true, [dir]) = (cli.keep, &cli.places[..]) {
+        return keeper::keep(dir.as_ref());
+    }
+
     let options = split(&cli.options);
     if remounts(&options)
         && let Some(dir) = cli.places.last()
@@ -208,6 +216,10 @@ fn check(cli: &Cli) -> Result<(Config, Plan), Fail> {
         admission.credential = Some(place);
         if masters.is_empty() {
             masters = credential.roster().addresses();
+            // After all masters have changed their addresses, only the configuration has the new ones.
+            let is_new =
+                |address: &&String| !masters.contains(address) && *address != MASTER_LISTEN;
+            masters.extend(Vec::from_iter(config.cluster.masters.iter().filter(is_new).cloned()));
         }
     }
     if masters.is_empty() {
@@ -372,6 +384,7 @@ impl Process<'_> {
             signal = stop.wait() => return Err(Fail::new(format!("stopped by {signal} before the mount was up"))),
             client = connect(config, limits.clone(), plan.admission.clone(), &plan.masters, greeting, insists) => client?,
         };
+        client.watch_host(mooseng_process::host::is_stopping);
         if let Some(region) = &plan.flags.region {
             client.set_region(region).await;
         }

@@ -8,6 +8,7 @@ pub mod credentials;
 pub mod exposure;
 pub mod fail;
 pub mod files;
+pub mod host;
 pub mod http;
 pub mod logging;
 mod memory;

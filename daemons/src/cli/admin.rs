@@ -145,7 +145,14 @@ pub(super) async fn chunkserver(common: &Common, command: ChunkserverCommand) ->
             let masters = common.connect()?;
             let server = number(&server, 's')?;
             let changed = masters.add_disk(server, &dir, kind.unwrap_or_default()).await?;
-            let kind = masters.disk(server, &dir).await.ok().and_then(|disk| disk.kind);
+            let disk = masters.disk(server, &dir).await.ok();
+            if disk.as_ref().is_some_and(|disk| disk.is_on_root) {
+                eprintln!(
+                    "warning: {dir} lies on the root filesystem of s{server}. If its disk is not mounted, run \
+                     `mooseng chunkserver drain s{server} --disk {dir}` and `remove-disk`, and then mount it"
+                );
+            }
+            let kind = disk.and_then(|disk| disk.kind);
             let kind =
                 kind.map(|kind| format!(", of the kind {}", out::plain(&kind))).unwrap_or_default();
             common.print(&changed, &format!("s{server} uses the disk {dir}{kind}"));

@@ -152,6 +152,8 @@ pub struct Masters {
     pub guards_settings: AtomicBool,
     /// Whether the client serves S3.
     pub is_gateway: AtomicBool,
+    /// Tells whether the host is shutting down.
+    pub is_host_stopping: std::sync::OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     /// Who causes the mount's load, and how much of it the limits allow.
     pub meter: meter::Meter,
     pub throttle: Arc<throttle::Throttle>,
@@ -171,6 +173,7 @@ impl Masters {
             has_feed: AtomicBool::new(false),
             guards_settings: AtomicBool::new(false),
             is_gateway: AtomicBool::new(false),
+            is_host_stopping: Default::default(),
             limits,
             clock: Clock::default(),
             nearest: Nearest::default(),

@@ -366,6 +366,7 @@ impl Watcher {
             reserves: true,
             holds_nothing: !self.session.leases.any(),
             wanted: None,
+            is_host_stopping: self.masters.is_host_stopping.get().is_some_and(|ask| ask()),
         }
     }
 

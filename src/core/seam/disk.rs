@@ -50,6 +50,8 @@ pub struct Device {
     pub name: String,
     /// The serial numbers of the disks below that device, separated by commas.
     pub serial: String,
+    /// The directory lies on the root filesystem.
+    pub is_root: bool,
 }
 
 /// Whether the disk is full or the quota of its owner is used up.

@@ -283,6 +283,15 @@ pub(crate) async fn server(shared: &Shared, peer: &Peer, server: u64) -> Result<
     .await
 }
 
+/// Lets a master or a chunkserver pass.
+pub(crate) async fn daemon(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
+    judge(shared, peer, |_, standing| match standing {
+        Standing::Anyone | Standing::Server(_) | Standing::Master(_) => Ok(()),
+        Standing::Administrator | Standing::Reader | Standing::Mount(_) => Err(wrong_role()),
+    })
+    .await
+}
+
 /// Lets a master join. A cluster with an identity takes no new master in clear, because that would
 /// get the root key.
 pub(crate) async fn joining(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {

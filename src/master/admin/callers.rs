@@ -127,6 +127,7 @@ impl Caller {
         let party = view.get::<Parties>(&key.to_vec()).map_err(shared.stops())?.unwrap_or_default();
         if gate::is_administrator(&party)
             || (readers::may_read(&party) && readers::only_reads(call))
+            || readers::concerns_only_itself(&party, call)
         {
             return Ok(true);
         }

@@ -63,7 +63,10 @@ pub(super) async fn invite(
             "there is no export {export}: name one of `mooseng export list` with --export"
         )),
     })?;
-    let invitation = Some(pb::Invitation { cluster: shared.cluster.bytes(), export });
+    let masters = authority::read(shared)?.roster.unwrap_or_default().masters;
+    let other_addresses = masters.into_iter().flat_map(|master| master.others).collect();
+    let cluster = shared.cluster.bytes();
+    let invitation = Some(pb::Invitation { cluster, export, other_addresses });
     let token = pb::JoinToken { invitation, ..access::token_with(shared, role, secret)? };
     Ok(pb::AccessReply { token: token.to_word(), ..Default::default() })
 }

@@ -5,6 +5,7 @@ mod adoption;
 pub(super) mod beats;
 pub(super) mod clones;
 pub(super) mod digests;
+pub(super) mod power_on;
 pub(super) mod reports;
 pub(super) mod silent_regions;
 pub(super) mod strays;
@@ -427,7 +428,10 @@ pub(crate) async fn declare_dead(shared: &Shared) -> Result<(), Refusal> {
         let silence = shared.leader_state().beats.silence(server);
         let is_spared =
             guard!(SILENT_REGION_DECLARED_DEAD, spared.contains(pb::region_of(&row.labels)));
-        let is_awaited = || guard!(MAINTAINED_SERVER_DECLARED_DEAD, is_maintained(shared, &row));
+        let is_awaited = || {
+            guard!(MAINTAINED_SERVER_DECLARED_DEAD, is_maintained(shared, &row))
+                || power_on::may_be_booting(shared, server)
+        };
         if in_use && !is_spared && !is_awaited() && silence > shared.limits.server_dead {
             tracing::warn!(
                 %server,

@@ -98,6 +98,7 @@ async fn rounds(shared: Arc<Shared>) {
     loop {
         tokio::time::sleep(ROUND).await;
         settle::note_election(&shared);
+        chunkservers::power_on::note_leader(&shared);
         if let Err(error) = shared.superblock.note_rules(shared.raft.rules()).await {
             tracing::debug!(
                 "rules not recorded in the superblock, next round tries again: {error}"

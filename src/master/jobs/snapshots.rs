@@ -3,8 +3,7 @@
 
 use crate::Shared;
 use crate::leadership::{is_restoring, refusal};
-use crate::mounts::own_session;
-use crate::mounts::space;
+use crate::mounts::{own_session, sessions, space};
 use mooseng_core::errno::Errno;
 use mooseng_core::guard;
 use mooseng_core::ids::SessionId;
@@ -66,10 +65,19 @@ pub(crate) async fn take(
 /// Has the mounts that may change the volume commit their changes. Returns the hosts of those that
 /// have not in time.
 pub(crate) async fn flush_mounts(shared: &Shared, volume: u64) -> Result<Vec<String>, Refusal> {
+    flush_sessions(shared, writers(shared, volume).map_err(shared.stops())?).await
+}
+
+/// [`flush_mounts`] for these sessions, each with its host.
+pub(crate) async fn flush_sessions(
+    shared: &Shared,
+    mut waiting: Vec<(SessionId, String)>,
+) -> Result<Vec<String>, Refusal> {
     let _alone = shared.taking.flushing.lock().await;
     let term = shared.raft.term();
     let number = seam::rng::random_u64() | 1;
-    let mut waiting = writers(shared, volume).map_err(shared.stops())?;
+    // A session may have ended during another flush.
+    waiting.retain(|(session, _)| sessions::is_live(shared, *session).unwrap_or(true));
     waiting.iter().for_each(|(session, _)| shared.watches.ask_flush(*session, number));
     let until = seam::now() + FLUSH_DEADLINE;
     while !waiting.is_empty() && seam::now() < until && shared.raft.term() == term {
@@ -93,7 +101,10 @@ pub(crate) async fn flush_mounts(shared: &Shared, volume: u64) -> Result<Vec<Str
 }
 
 /// The sessions that may change the volume or one inside it, with their hosts.
-fn writers(shared: &Shared, volume: u64) -> Result<Vec<(SessionId, String)>, TableError> {
+pub(crate) fn writers(
+    shared: &Shared,
+    volume: u64,
+) -> Result<Vec<(SessionId, String)>, TableError> {
     let view = shared.raft.view();
     let whole = pb::Grant { volume, ..Default::default() };
     let mut found = Vec::new();

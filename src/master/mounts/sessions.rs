@@ -288,6 +288,7 @@ pub(crate) fn ended(shared: &Shared, session: SessionId) {
     shared.leader_state().sessions.forget(session);
     shared.leader_state().loads.forget(session);
     shared.leader_state().parts.forget(session);
+    shared.leader_state().departures.note(session, false);
     shared.watches.end(session);
 }
 

@@ -301,6 +301,11 @@ impl State {
     }
 }
 
+/// A live mount begins a Watch at least once in this time.
+pub(super) fn period_max(limits: &mooseng_core::limits::Limits) -> Duration {
+    limits.keepalive + WATCH_ANSWER_TIME
+}
+
 /// Answers when there is news for the session, and at the latest after `wait_ms`,
 /// [`Limits::keepalive`], or shortly before `deadline`.
 ///
@@ -326,6 +331,7 @@ pub(crate) async fn watch(
     if sessions::is_live(shared, session)? {
         sessions::renew(shared, session);
         space::set_reader(shared, session, request.holds_nothing);
+        shared.leader_state().departures.note(session, request.is_host_stopping);
         if let Some(report) = request.report.take() {
             shared.leader_state().loads.take(session, report, arrived);
         }

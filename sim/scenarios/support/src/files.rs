@@ -32,7 +32,7 @@ pub fn written(name: &str) -> Vec<u8> {
 
 /// Content of this length that depends on the file's name. Shards of a file whose bytes are all
 /// equal would be equal too, and hide wrong repair.
-fn filled(name: &str, bytes: usize) -> Vec<u8> {
+pub fn filled(name: &str, bytes: usize) -> Vec<u8> {
     let first = name.bytes().fold(1, |hash: usize, byte| hash * 31 + usize::from(byte));
     (0..bytes).map(|at| (first + at + at / 251) as u8).collect()
 }

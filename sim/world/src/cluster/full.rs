@@ -74,6 +74,8 @@ pub struct Cluster {
     pub appliers: Appliers,
     /// Masters that go on alone, and those that join them.
     pub survivors: Survivors,
+    /// Shuts the daemons down in order.
+    pub power: super::power::PowerButtons,
     /// How daemons find their addresses.
     pub roaming: Roaming,
     /// The size of each disk of these chunkservers, if they are added later. Others have
@@ -109,6 +111,7 @@ impl Cluster {
             has_movers: Arc::default(),
             appliers,
             survivors: Survivors::default(),
+            power: Default::default(),
             roaming: Roaming::default(),
             server_bytes: Arc::default(),
             server_settings: Arc::default(),
@@ -242,6 +245,16 @@ impl Cluster {
         self.masters.lock().insert(context.name.clone(), running);
         context.say(&format!("runs as {}", master.node()));
         context.runs();
+        if self.power.has_booted() {
+            master.note_power_on();
+        }
+
+        tokio::join!(biased; self.power.obey(&context.name, || master.departure()), Cluster::trace_role(context, &raft));
+        Ok(())
+    }
+
+    /// Writes each change of a master's role into the timeline.
+    async fn trace_role(context: &NodeContext, raft: &RaftNode) {
         let mut before = (raft.term(), false);
         loop {
             tokio::time::sleep(Duration::from_millis(50)).await;

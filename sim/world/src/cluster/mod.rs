@@ -5,6 +5,7 @@ pub mod full;
 pub mod grpc;
 pub mod hands;
 pub mod old_mount;
+pub mod power;
 pub mod raft_only;
 pub mod regional;
 pub mod roaming;

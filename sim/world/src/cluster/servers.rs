@@ -7,7 +7,7 @@ use crate::disk::{DISK_BYTES, SimDisk};
 use crate::world::{NodeContext, NodeSpec, Role, World};
 use mooseng_chunkserver::{Chunkserver, ChunkserverConfig, Opener};
 use mooseng_core::seam::Disk;
-use std::future::{Future, pending};
+use std::future::Future;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -67,6 +67,7 @@ impl Cluster {
         let roaming = self.roaming.clone();
         let settings = self.server_settings.clone();
         let labels = world.options.labels(&name);
+        let power = self.power.clone();
         let start = move |context: NodeContext| {
             let mut config = ChunkserverConfig {
                 labels: labels.clone(),
@@ -87,6 +88,7 @@ impl Cluster {
                 config.opener = Some(by_names(disks.clone()));
             }
             let ends_if_refused = roaming.is_on();
+            let power = power.clone();
             let main = async move {
                 match Chunkserver::start(config, disks).await {
                     Ok(running) => {
@@ -94,7 +96,7 @@ impl Cluster {
                         if ends_if_refused {
                             return context.say(&running.refused().await);
                         }
-                        pending().await
+                        power.obey(&context.name, || running.departure()).await
                     }
                     Err(error) => context.say(&format!("does not run: {error}")),
                 }

@@ -1778,6 +1778,9 @@ pub struct Invitation {
     pub cluster: ::prost::bytes::Bytes,
     #[prost(string, tag = "2")]
     pub export: ::prost::alloc::string::String,
+    /// of the masters, for a machine that does not reach their first ones
+    #[prost(string, repeated, tag = "3")]
+    pub other_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What a mount may do. The empty message allows everything.
 #[allow(clippy::all)]
@@ -3655,6 +3658,9 @@ pub struct WatchRequest {
     /// With a limit: what the mount would use, in thousandths for each second. 2^64 - 1 stands for more than it gets.
     #[prost(message, optional, tag = "11")]
     pub wanted: ::core::option::Option<Rates>,
+    /// the mount's host is shutting down (invariant B10)
+    #[prost(bool, tag = "12")]
+    pub is_host_stopping: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3812,6 +3818,23 @@ pub struct KeepaliveReply {
     pub errno: i32,
     #[prost(uint64, tag = "2")]
     pub ttl_ms: u64,
+}
+/// A daemon has been asked to stop so many milliseconds ago, and repeats this call until it may.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DepartRequest {
+    #[prost(bool, tag = "1")]
+    pub is_host_stopping: bool,
+    #[prost(uint64, tag = "2")]
+    pub waited_ms: u64,
+}
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DepartReply {
+    #[prost(bool, tag = "1")]
+    pub may_stop: bool,
+    #[prost(string, repeated, tag = "2")]
+    pub awaited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6914,6 +6937,9 @@ pub struct DiskStatus {
     /// between the last two probes
     #[prost(message, optional, tag = "26")]
     pub per_second: ::core::option::Option<Traffic>,
+    /// it lies on the root filesystem of its host
+    #[prost(bool, tag = "27")]
+    pub is_on_root: bool,
 }
 /// Bytes of replicas that a disk has read and written, also for repair and scrubs.
 #[allow(clippy::all)]
@@ -7359,6 +7385,9 @@ pub struct StatusReply {
     /// number of the rules in use; 0 from older masters
     #[prost(uint32, tag = "40")]
     pub rules: u32,
+    /// a chunk of the default class has no redundancy by its layout
+    #[prost(bool, tag = "41")]
+    pub has_single_copies: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]

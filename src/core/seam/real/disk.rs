@@ -243,6 +243,7 @@ impl Disk for RealDisk {
         Device {
             name,
             serial,
+            is_root: rustix::fs::stat("/").is_ok_and(|root| root.st_dev == stat.st_dev),
             kind: kind.to_owned(),
             filesystem: boot.map_or(0, |boot| boot ^ stat.st_dev),
             encryption: super::encryption::of(&self.root),

@@ -1,5 +1,6 @@
 //! The calls that a monitoring system and the machines of servers may make (invariant H1).
 
+use mooseng_core::pb::change_disk_request::Change;
 use mooseng_core::pb::{self, NodeRole, access_request::Kind, admin_call::Call, volume_request};
 
 /// Whether the key may read the state of the cluster.
@@ -33,4 +34,16 @@ pub(super) fn only_reads(call: &Call) -> bool {
         Call::Access(it) => matches!(it.kind, Some(Kind::List(_) | Kind::ListPage(_))),
         _ => false,
     }
+}
+
+/// Whether a chunkserver's host adds a disk to that server or retires it, as `mooseng setup` does. Neither
+/// call can lose data.
+pub(super) fn concerns_only_itself(party: &pb::PartyRow, call: &Call) -> bool {
+    let server = match call {
+        Call::DrainServer(it) if !it.force => it.server,
+        Call::RemoveServer(it) => it.server,
+        Call::ChangeDisk(it) if matches!(it.change, Some(Change::Add(_))) => it.server,
+        _ => return false,
+    };
+    party.role() == NodeRole::Chunkserver && party.invited && party.node == server && server > 0
 }

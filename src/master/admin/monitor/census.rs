@@ -49,6 +49,23 @@ pub(super) struct Census {
 #[derive(Default)]
 pub(crate) struct Counting {
     last: Option<Census>,
+    /// No chunk below this id is a single copy of the default class.
+    redundant_below: u64,
+}
+
+/// Whether a chunk of the default class has a layout without redundancy. Each call searches a bounded
+/// number of chunks, and goes on where the last one has stopped.
+pub(super) fn has_single_copies(shared: &Shared, view: &View) -> Result<bool, TableError> {
+    let from = ChunkId(shared.leader_state().counting.redundant_below);
+    for row in view.range::<Chunks>(&from, None).take(COUNTED_AT_ONCE) {
+        let (id, chunk) = row?;
+        let is_single = chunk.class == 0 && chunk.layout.is_some_and(|layout| layout.parity == 0);
+        if is_single && chunk.state() != pb::ChunkState::Deleting {
+            return Ok(true);
+        }
+        shared.leader_state().counting.redundant_below = id.get() + 1;
+    }
+    Ok(false)
 }
 
 fn is_small(shared: &Shared, view: &View) -> bool {

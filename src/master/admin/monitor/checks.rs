@@ -95,6 +95,7 @@ checks! {
     disk_in_clear, Warning, "Encryption is required, and a daemon's directory is not known to be encrypted.";
     open_to_all, Warning, "The cluster answers processes that have no credential.";
     not_counted, Unknown, "A new leader does not know the state of all chunkservers and chunks yet.";
+    one_replica, Note, "Chunkservers run on several hosts, but files of the default class have only one replica.";
     disk_unprobed, Note, "Chunkservers of an older version, or with probes turned off, do not probe their disks.";
     server_starting, Note, "A chunkserver is opening its disks.";
     server_draining, Note, "A chunkserver is being drained.";
@@ -183,7 +184,7 @@ fn no_leader(status: &StatusReply, limits: &Limits) -> Vec<Found> {
     } else if limits.is_in_chart {
         "start the missing masters; only if their volumes are gone for good, see `recovery` in the chart's values"
     } else {
-        "start the missing masters; only if they are gone for good, see `mooseng-master --alone`"
+        "start the missing masters; only if they are gone for good, see `mooseng setup --alone` or `mooseng-master --alone`"
     };
     // A leader answers for a moment after it has lost its majority.
     whole(
@@ -505,6 +506,25 @@ fn too_few_servers(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let (have, needed) = servers_for_any_write(status);
     let text = format!("new files need {needed} chunkservers, and {have} can take data");
     whole(has_heard_all(status) && have < needed, text, "start or add chunkservers")
+}
+
+/// A cluster that began on one host does not gain redundancy by growing.
+fn one_replica(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let active = status.servers.iter().filter(|server| server.state() == ServerState::Active);
+    let hosts = BTreeSet::from_iter(active.map(|it| &it.host).filter(|host| !host.is_empty()));
+    let convert = "run `mooseng class set --existing MOUNTPOINT default`";
+    let (text, remedy) = match status.default_layout {
+        Some(layout) if layout.parity == 0 => (
+            "new and old files have only one replica, so a lost disk loses them",
+            format!("run `mooseng class create default 1+1`, restart the mounts, and {convert}"),
+        ),
+        _ if status.has_single_copies => (
+            "old files still have only one replica, so a lost disk loses them",
+            format!("{convert}, and wait for the conversion"),
+        ),
+        _ => return Vec::new(),
+    };
+    whole(hosts.len() > 1, text.to_owned(), &remedy)
 }
 
 fn class_too_wide(status: &StatusReply, limits: &Limits) -> Vec<Found> {

@@ -34,6 +34,7 @@ pub(in crate::admin) async fn of_cluster(shared: &Shared) -> Result<pb::StatusRe
     status.counted = !guard!(UNKNOWN_COUNTS_SHOWN_AS_FINE, is_unknown);
     status.counted_ms = census.as_ref().map_or(0, |it| seam::now().since(it.at).as_millis() as u64);
     let mut census = census.unwrap_or_default();
+    status.has_single_copies = census::has_single_copies(shared, &view).map_err(shared.stops())?;
     status.chunks = census.chunks;
     status.deleting = census.deleting;
     status.unreadable = census.unreadable;

@@ -13,6 +13,7 @@ mod mover_chaos;
 mod mover_thrift;
 mod mutants;
 mod owner_quotas;
+mod power_off;
 mod quotas;
 mod rebalanced;
 mod restored;
@@ -51,6 +52,7 @@ pub static SUBJECT: Subject = Subject {
         owner_quotas::SCENARIO,
         owner_quotas::LOWERED,
         allowances::SCENARIO,
+        power_off::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],

@@ -10,6 +10,12 @@ pub(super) const ALL: &[Planted] = planted! {
         "the whole cluster runs as few repairs as one server may";
     HELD_LOG_IS_SHORT in [busy_group_catches_up 1]:
         "the leader keeps only 32 segments for a follower that gets a snapshot";
+    DAEMON_STOPS_AT_ONCE in [power_off 6]:
+        "the first two hosts of a power-off take the quorum away from the third";
+    STOPPING_HOST_NOT_AWAITED in [power_off 6]:
+        "servers stop after one flush, although a stopping host still has its mount";
+    LATE_HOST_DECLARED_DEAD in [power_off 6]:
+        "a host that boots late after a power-off is declared dead";
     DELETION_IGNORES_DELAY in [restored 4]:
         "a chunk without references is deleted before the delay is over";
     PUNCH_IGNORES_DELAY in [restored 4]:
