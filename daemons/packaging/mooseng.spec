@@ -19,6 +19,7 @@ both daemons, the mount and the administrator's command.
 
 %install
 cp -a %{tree}/. %{buildroot}
+cp %{tree}/usr/share/mooseng/mooseng.toml %{buildroot}/etc/mooseng
 
 %post
 systemd-sysusers mooseng.conf
@@ -31,7 +32,7 @@ fi
 %preun
 if [ "$1" = 0 ]; then
     systemctl --no-reload disable mooseng-backup.timer %{units} || :
-    if [ -d /run/systemd/system ]; then systemctl stop mooseng-backup.timer 'mooseng-send@*' 'mooseng-verify@*' 'mooseng-prune@*' %{units} || :; fi
+    if [ -d /run/systemd/system ]; then systemctl stop mooseng-backup.timer 'mooseng-keep@*' 'mooseng-send@*' 'mooseng-verify@*' 'mooseng-prune@*' %{units} || :; fi
 fi
 
 %postun

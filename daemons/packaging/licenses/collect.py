@@ -44,14 +44,21 @@ def _run(*command: str) -> str:
     return subprocess.check_output(command, cwd=ROOT, encoding="utf-8").strip()
 
 
+def _cargo() -> str:
+    # The compiler's own Cargo, instead of a wrapper that may come first in PATH.
+    own = Path(_run("rustc", "--print", "sysroot")) / "bin/cargo"
+    return str(own) if own.exists() else "cargo"
+
+
 def _linked_packages(crate: str) -> list[Package]:
     # `cargo metadata` merges the features of the whole workspace, so `cargo tree` selects.
+    cargo = _cargo()
     edges = "--edges=normal,no-proc-macro"
-    tree = _run("cargo", "tree", "--locked", "--prefix=none", edges, "--package", crate)
+    tree = _run(cargo, "tree", "--locked", "--prefix=none", edges, "--package", crate)
     linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
 
     host = _run("rustc", "--print", "host-tuple")
-    output = _run("cargo", "metadata", "--locked", "--format-version=1", "--filter-platform", host)
+    output = _run(cargo, "metadata", "--locked", "--format-version=1", "--filter-platform", host)
     metadata = json.loads(output)
     return [
         package

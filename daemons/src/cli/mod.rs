@@ -16,10 +16,11 @@ pub(crate) mod key;
 mod manual;
 mod mounts;
 mod region;
-mod restore;
+pub(crate) mod restore;
 mod s3;
 mod snapshot;
 pub(crate) mod status;
+mod support;
 mod top;
 mod trees;
 mod umount;
@@ -105,6 +106,15 @@ enum Command {
     /// Show only the problems; the exit code is 0 if there are none, 2 if one is critical or no
     /// master answers, otherwise 1
     Health,
+    /// Write a support bundle: this machine's versions, configuration and recent logs, and the cluster's
+    /// status and events
+    ///
+    /// The bundle is one text file. It has no keys, tokens or file contents, but it has host names, and the
+    /// logs may name files. The command also works while the masters are down.
+    Support {
+        /// The file to create [default: mooseng-support-HOST-TIME.txt]
+        file: Option<PathBuf>,
+    },
     /// Show what has happened: problems that began and ended, new leaders, and the commands of
     /// administrators
     Events {
@@ -310,6 +320,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::Umount(args) => umount::run(&common, &args),
         Command::Status => wait(status::run(&common)),
         Command::Health => std::process::exit(wait(status::health(&common))?.into()),
+        Command::Support { file } => support::run(&common, file),
         Command::Events { last } => wait(events::run(&common, last)),
         Command::Ui { port } => wait(ui(&common, port.unwrap_or(0))),
         Command::Mounts(args) => wait(mounts::mounts(&common, args)),

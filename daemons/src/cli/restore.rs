@@ -6,12 +6,16 @@ use crate::nodes;
 use clap::{Args, Subcommand};
 use mooseng_admin::identity::Key;
 use mooseng_admin::regions::Unreadable;
-use mooseng_master::{RestoreError, RestorePlan};
+use mooseng_core::limits::Limits;
+use mooseng_master::{RestoreError, RestorePlan, Restored};
+use mooseng_namespace::backup::Backup;
+use mooseng_process::config::Config;
 use mooseng_process::fail::Fail;
 use mooseng_process::{out, say};
 use serde_json::json;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 #[derive(Args)]
 #[command(subcommand_negates_reqs = true)]
@@ -61,43 +65,108 @@ pub(super) async fn run(common: &Common, args: RestoreArgs) -> Result<(), Fail> 
     }
 }
 
+/// How a backup is chosen and restored. [`RestoreArgs`] explains the fields.
+pub(crate) struct RestoreOptions {
+    pub newest: bool,
+    pub epoch: Option<u64>,
+    pub revoke: Vec<String>,
+    pub key: Option<PathBuf>,
+}
+
+/// A backup that has passed all checks for a restore.
+pub(crate) struct VettedBackup {
+    file: PathBuf,
+    backup: Backup,
+    plan: RestorePlan,
+    limits: Arc<Limits>,
+    /// Holds the file if it was downloaded.
+    _scratch: Option<tempfile::TempDir>,
+}
+
+impl VettedBackup {
+    pub async fn open(
+        config: &Config,
+        file: &Path,
+        options: &RestoreOptions,
+    ) -> Result<VettedBackup, Fail> {
+        let limits = nodes::limits(config)?;
+        let key = options.key.as_deref().map(super::key::read).transpose()?;
+        // A local backup needs no temporary directory, and a machine in trouble may have none.
+        let scratch = Bucket::is_named(file).then(backup::scratch).transpose()?;
+        let scratch_dir = scratch.as_ref().map_or(file, |it| it.path());
+        let chosen = match options.newest {
+            true => backup::newest(file, key.as_ref(), scratch_dir).await?,
+            false => file.to_owned(),
+        };
+        let file = backup::find(&chosen, scratch_dir).await?;
+        let backup = backup::open(&file, key.as_ref())?;
+
+        let revoke = options.revoke.iter().map(|key| key.trim().to_lowercase()).collect();
+        let plan = RestorePlan { cluster: config.cluster_id()?, epoch: options.epoch, revoke };
+        let vetted = VettedBackup { file, backup, plan, limits, _scratch: scratch };
+        let checked =
+            mooseng_master::vet_restore(&vetted.backup, &vetted.plan, &vetted.limits).await;
+        checked.map_err(|error| vetted.failed(error))?;
+        Ok(vetted)
+    }
+
+    fn failed(&self, error: RestoreError) -> Fail {
+        match error {
+            RestoreError::Backup(error) => Fail::at(&self.file, error),
+            other => Fail::new(other),
+        }
+    }
+
+    pub fn describe(&self) -> String {
+        backup::describe(&self.backup.head)
+    }
+
+    /// Differs for each backup, and for each epoch that it is restored with.
+    pub fn identity(&self) -> String {
+        let head = &self.backup.head;
+        format!("{:x} {} {:?}\n", head.state_hash, head.time_ns, self.plan.epoch)
+    }
+
+    /// Makes a master's directory.
+    pub fn restore(&self, dir: &Path) -> Result<Restored, Fail> {
+        let disk = nodes::create(dir)?;
+        let done = mooseng_master::restore(&self.backup, &disk, &self.plan, &self.limits);
+        let done = done.map_err(|error| self.failed(error))?;
+
+        let head = &self.backup.head;
+        if (1..mooseng_core::limits::RULES).contains(&head.rules) && !head.holds_upgrade {
+            // Version 0.5.0 does not record a hold, even if one was in force.
+            eprintln!(
+                "mooseng: the backup is of an older version, and the master's first start makes the upgrade final; to keep a way back, first create the empty file {}",
+                dir.join("hold-upgrade").display()
+            );
+        }
+        Ok(done)
+    }
+}
+
+/// What a restore means for S3.
+pub(crate) const S3_WARNING: &str = "S3 keys, public access and lifecycle rules are as in the backup; before you start a gateway, check `mooseng s3 key list` and `mooseng s3 buckets`";
+
 async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(), Fail> {
     let config = common.load()?;
     let Some(dir) = args.data.clone().or(config.node.data_dir.clone()) else {
         return Err(Fail::usage("no data directory: use --data DIR, or set data_dir in [node]"));
     };
-    let limits = nodes::limits(&config)?;
-    let key = args.key.as_deref().map(super::key::read).transpose()?;
-    // A local backup needs no temporary directory, and a machine in trouble may have none.
-    let scratch = Bucket::is_named(file).then(backup::scratch).transpose()?;
-    let scratch_dir = scratch.as_ref().map_or(file, |it| it.path());
-    let chosen = match args.newest {
-        true => backup::newest(file, key.as_ref(), scratch_dir).await?,
-        false => file.to_owned(),
+    let options = RestoreOptions {
+        newest: args.newest,
+        epoch: args.epoch,
+        revoke: args.revoke.clone(),
+        key: args.key.clone(),
     };
-    let file = &backup::find(&chosen, scratch_dir).await?;
-    let found = backup::open(file, key.as_ref())?;
-    let revoke = args.revoke.iter().map(|key| key.trim().to_lowercase()).collect();
-    let plan = RestorePlan { cluster: config.cluster_id()?, epoch: args.epoch, revoke };
-    let failed = |error| match error {
-        RestoreError::Backup(error) => Fail::at(file, error),
-        other => Fail::new(other),
-    };
-    mooseng_master::vet_restore(&found, &plan, &limits).await.map_err(failed)?;
-    let done =
-        mooseng_master::restore(&found, &nodes::create(&dir)?, &plan, &limits).map_err(failed)?;
-    let is_older = (1..mooseng_core::limits::RULES).contains(&found.head.rules);
-    if is_older && !found.head.holds_upgrade {
-        // Version 0.5.0 does not record a hold, even if one was in force.
-        eprintln!(
-            "mooseng: the backup is of an older version, and the master's first start makes the upgrade final; to keep a way back, first create the empty file {}",
-            dir.join("hold-upgrade").display()
-        );
-    }
+    let vetted = VettedBackup::open(&config, file, &options).await?;
+    let done = vetted.restore(&dir)?;
+
     let keys = Key::list(done.parties);
+    let is_packaged = config.node.data_dir.as_ref() == Some(&dir);
     let dir = dir.to_string_lossy();
     if common.json {
-        let backup = backup::about(&found.head);
+        let backup = backup::about(&vetted.backup.head);
         let epoch = done.epoch;
         let survivor = done.survivor;
         out::json(
@@ -105,7 +174,8 @@ async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(),
         );
         return Ok(());
     }
-    say!("{dir} holds {}", backup::describe(&found.head));
+
+    say!("{dir} holds {}", vetted.describe());
     if !keys.is_empty() {
         say!(
             "these keys are admitted again; `mooseng ca revoke` takes back those that were revoked since:"
@@ -113,10 +183,11 @@ async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(),
         let row = |key: Key| vec![key.key, key.role.to_owned(), key.name, key.from];
         out::table(&["KEY", "ROLE", "NAME", "FROM"], keys.into_iter().map(row));
     }
-    say!(
-        "S3 keys, public access and lifecycle rules are as in the backup; before you start a gateway, check `mooseng s3 key list` and `mooseng s3 buckets`"
-    );
+    say!("{S3_WARNING}");
     say!("1. start its master: mooseng-master --data {dir}");
+    if is_packaged {
+        say!("   with systemd, `mooseng setup` starts it and enables it at boot");
+    }
     say!(
         "2. start all chunkservers and mounts anew; if the master has a new address, give it with --masters"
     );

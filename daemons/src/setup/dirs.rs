@@ -1,6 +1,9 @@
 //! Checks and makes the data directories and the mount point.
 
 use super::systemd;
+use mooseng_core::codec;
+use mooseng_core::pb::ChunkDiskSuperblock;
+use mooseng_core::seam::real::RealDisk;
 use mooseng_fuse::mountinfo;
 use mooseng_process::fail::Fail;
 use std::fs::Permissions;
@@ -47,11 +50,61 @@ pub fn on_disk(typed: &Path, name: &str, may_be_on_root: bool) -> Result<PathBuf
             )));
         }
     }
+    check_way_to(&disk)?;
+
     let dir = if is_in_use(&disk) { disk } else { disk.join(name) };
     if !is_in_use(&dir) && !dir.join("LOCK").exists() && !is_empty(&dir) {
         return Err(Fail::at(&dir, "the directory holds other files: move them away"));
     }
     Ok(dir)
+}
+
+/// Fails if a directory on the way is closed to the daemons' user, as after a mkdir under umask 077.
+fn check_way_to(disk: &Path) -> Result<(), Fail> {
+    let user = systemd::user()?;
+    let is_closed = |dir: &&Path| {
+        let has_acl =
+            rustix::fs::getxattr(*dir, "system.posix_acl_access", &mut [0_u8; 0][..]).is_ok();
+        dir.metadata().is_ok_and(|about| {
+            let by_group = if about.gid() == user.gid { 0o010 } else { 0o001 };
+            !has_acl && about.mode() & if about.uid() == user.uid { 0o100 } else { by_group } == 0
+        })
+    };
+    match disk.ancestors().find(is_closed) {
+        Some(dir) => Err(Fail::usage(format!(
+            "the user mooseng may not enter {0}: run `chmod o+x {0}`",
+            dir.display()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// What the first readable one of a chunkserver's disks says about that server.
+pub fn chunkserver_superblock(dirs: &[PathBuf]) -> Result<ChunkDiskSuperblock, Fail> {
+    let read = |dir: &PathBuf| {
+        let disk = RealDisk::open(dir).ok()?;
+        codec::read_file(&*disk, "superblock", codec::kind::CHUNK_DISK_SUPERBLOCK).ok()?
+    };
+    dirs.iter().find_map(read).ok_or_else(|| {
+        Fail::new("no disk of the chunkserver can be read: see `journalctl -u mooseng-chunkserver`")
+    })
+}
+
+/// The name under which the directory of a daemon that has left is kept.
+pub fn aside(dir: &Path) -> PathBuf {
+    let numbered = |number| PathBuf::from(format!("{}.left-{number}", dir.display()));
+    (1..).map(numbered).find(|path| !path.exists()).expect("a number is free")
+}
+
+/// Renames such a directory, so that the machine can join again.
+pub fn set_aside(dir: &Path) -> Result<(), Fail> {
+    let renamed = std::fs::rename(dir, aside(dir)).and_then(|()| sync_parent(dir));
+    renamed.map_err(|error| Fail::at(dir, format!("{error}; its daemon has left, so empty it")))
+}
+
+/// Whether a daemon has its data in one of the directories.
+pub fn any_in_use(dirs: &[PathBuf]) -> bool {
+    dirs.iter().any(|dir| is_in_use(dir))
 }
 
 /// Whether a daemon has its data in the directory.

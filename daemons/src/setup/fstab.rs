@@ -1,11 +1,13 @@
 //! The mount's line in fstab.
 
+use super::dirs;
+use mooseng_process::config::DEFAULT_FILE;
 use mooseng_process::fail::Fail;
 use std::io::{ErrorKind, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub const FILE: &str = "/etc/fstab";
-/// The boot does not wait for the mount, and the mount waits for masters that boot later.
+/// The boot does not depend on the mount, and the mount waits for masters that boot later.
 const OPTIONS: &str = "_netdev,nofail,nosuid,nodev,retry,x-systemd.mount-timeout=infinity";
 
 /// A path as one field. The C library reads only these escapes.
@@ -17,7 +19,43 @@ fn field(path: &Path) -> String {
     path.to_string_lossy().chars().map(escaped).collect()
 }
 
-/// The text of the file. It is only appended to, so bytes that are not UTF-8 do no harm.
+/// The path in a field.
+fn path(field: &str) -> PathBuf {
+    let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
+    let text = escapes.iter().fold(field.to_owned(), |text, (from, to)| text.replace(from, to));
+    Path::new(&text).components().collect()
+}
+
+/// A line that mounts a cluster at each boot, with a credential beside the configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Line {
+    pub credential: PathBuf,
+    pub dir: PathBuf,
+}
+
+fn own_line(text: &str) -> Option<Line> {
+    let [source, point, kind, options, ..] = Vec::from_iter(text.split_ascii_whitespace())[..]
+    else {
+        return None;
+    };
+    let line = Line { credential: path(source), dir: path(point) };
+    let is_own = ["mooseng", mooseng_fuse::KIND].contains(&kind)
+        && line.credential.parent() == Path::new(DEFAULT_FILE).parent()
+        && !options.split(',').any(|it| ["noauto", "x-systemd.automount"].contains(&it));
+    is_own.then_some(line)
+}
+
+pub fn own_lines(fstab: &str) -> Vec<Line> {
+    fstab.lines().filter_map(own_line).collect()
+}
+
+pub fn remove(line: &Line) -> Result<(), Fail> {
+    let text = std::fs::read_to_string(FILE).map_err(|error| Fail::at(FILE.as_ref(), error))?;
+    let kept = text.split_inclusive('\n').filter(|it| own_line(it).as_ref() != Some(line));
+    dirs::replace(FILE.as_ref(), &kept.collect::<String>(), 0o644)
+}
+
+/// The text of the file, to be searched. Bytes that are not UTF-8 do no harm there.
 pub fn read() -> Result<String, Fail> {
     match std::fs::read(FILE) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Fail::at(FILE.as_ref(), error)),
@@ -70,6 +108,7 @@ mod tests {
             let line = missing("").unwrap();
             assert_eq!(line.split_ascii_whitespace().count(), 6);
             assert_eq!(missing(&line), None);
+            assert_eq!(path(&field(dir.as_ref())), Path::new(&dir));
         }
     }
 }

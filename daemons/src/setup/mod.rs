@@ -1,18 +1,24 @@
-//! `mooseng setup`: makes this machine a master, a chunkserver or a mount.
+//! `mooseng setup`: makes this machine a master, a chunkserver or a mount, changes it, and retires it.
 //!
 //! The command first compares the machine with what the user wants, and refuses what it cannot do.
 //! That changes nothing, and gives the steps that are missing. So a second run has no steps, and a
 //! run after an interrupted one takes the remaining steps.
 
+mod bare_dir;
+mod choices;
 pub(crate) mod dirs;
 mod founding;
 mod fstab;
+mod leaving;
+mod mounts;
 mod plan;
 mod preflight;
+mod recovery;
 mod report;
 mod settings;
 mod steps;
 pub(crate) mod systemd;
+mod updatedb;
 mod wanted;
 
 pub(crate) use founding::usual_invitation;
@@ -24,7 +30,8 @@ use mooseng_process::say;
 use plan::Plan;
 use report::Report;
 use std::path::PathBuf;
-use wanted::Wanted;
+use steps::Step;
+use wanted::{Present, Role, Wanted};
 
 #[derive(clap::Args, Default)]
 pub(crate) struct Args {
@@ -40,7 +47,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE")]
     join_file: Vec<PathBuf>,
     /// Where a disk for the chunkserver is mounted; its data goes into DIR/mooseng. Repeat the flag
-    /// for each disk
+    /// for each disk. On a chunkserver, this adds the disk
     #[arg(long, value_name = "DIR", value_delimiter = ',', num_args = 1..)]
     disk: Vec<PathBuf>,
     /// Where a disk for the master is mounted; its data goes into DIR/mooseng-master [default: the
@@ -53,10 +60,10 @@ pub(crate) struct Args {
     /// Mount the filesystem on this directory, now and at each boot
     #[arg(long, value_name = "DIR")]
     mount: Option<PathBuf>,
-    /// Where this server stands, such as rack=r1 or region=eu
+    /// Where this server stands, such as rack=r1 or region=eu; these labels replace earlier ones
     #[arg(long, value_name = "LABEL", alias = "labels")]
     label: Vec<String>,
-    /// Addresses by which others reach this server, separated by commas [default: all of this
+    /// Addresses by which others reach this server, separated by commas, or `all` [default: all of this
     /// machine]
     #[arg(long, value_name = "HOST")]
     advertise: Option<String>,
@@ -64,37 +71,111 @@ pub(crate) struct Args {
     /// [default: 1+1, two copies]
     #[arg(long, value_name = "K+M", conflicts_with_all = ["join", "join_file"])]
     layout: Option<String>,
+    /// With a master's token: follow the other masters and answer the mounts of this region, but never vote
+    #[arg(long)]
+    observer: bool,
+    /// Make this machine the only master, from a backup or from the newest one in a directory
+    #[arg(long, value_name = "BACKUP", conflicts_with_all = ["new", "join", "join_file", "survivor"])]
+    restore: Option<PathBuf>,
+    /// With --restore: BACKUP is s3://BUCKET/PREFIX, and the newest backup there is meant
+    #[arg(long, requires = "restore")]
+    newest: bool,
+    /// With --restore: the file with the key of an encrypted backup
+    #[arg(long, value_name = "FILE", requires = "restore")]
+    key: Option<PathBuf>,
+    /// With --restore: the epoch to begin, if the cluster was restored or went on alone since the backup
+    #[arg(long, value_name = "NUMBER", requires = "restore")]
+    epoch: Option<u64>,
+    /// With --restore: keys that were revoked since the backup, as `mooseng ca list` shows them
+    #[arg(long, value_delimiter = ',', value_name = "KEY", requires = "restore")]
+    revoke: Vec<String>,
+    /// The majority of the masters is gone for good: make this machine's master the only one. Name the lost
+    /// regions, or lost masters without a region, such as m1,m2
+    #[arg(long, value_name = "LOST", value_delimiter = ',', conflicts_with_all = ["new", "join", "join_file", "restore", "survivor"])]
+    alone: Vec<String>,
+    /// Follow the master with this key, which --restore or --alone has printed
+    #[arg(long, value_name = "KEY")]
+    survivor: Option<String>,
+    /// Leave the cluster: unmount, drain and remove the chunkserver, and remove the master. Name roles, or
+    /// a mount with --mount, to give up only those
+    #[arg(
+        long, value_name = "ROLE", num_args = 0.., value_delimiter = ',', ignore_case = true,
+        conflicts_with_all = ["new", "join", "join_file", "disk", "master_disk", "label", "advertise", "layout", "restore", "alone", "survivor", "observer"]
+    )]
+    leave: Option<Vec<Role>>,
+    /// With --leave: do not wait until the backups no longer need the chunkserver's old replicas
+    #[arg(long, requires = "leave")]
+    skip_retention: bool,
     /// Make all checks and show the steps, but change nothing
     #[arg(long)]
     dry_run: bool,
 }
 
 pub(crate) async fn run(locator: &Locator, json: bool, args: Args) -> Result<(), Fail> {
-    if locator.config.is_some() || locator.credential.is_some() || !locator.grpc.is_empty() {
+    let has_needless_credential = locator.credential.is_some() && args.leave.is_none();
+    if locator.config.is_some() || has_needless_credential || !locator.grpc.is_empty() {
         return Err(Fail::usage(
             "setup works on the package's configuration: leave out --config, --credential and --grpc",
         ));
     }
-    let mut wanted = Wanted::read(args, address::masters(&locator.masters)?)?;
+
+    // The daemons' user and the users of the mount must be able to enter what setup creates.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    let config = Config::load(None)?;
+    let masters = address::masters(&locator.masters)?;
+    let mut wanted = Wanted::read(args, masters, Present::find(&config)?)?;
     systemd::check_machine()?;
-    if let Some(own) = daemon_credential(&Config::load(None)?.node) {
-        wanted.learn_masters(&own);
-    }
-    let is_dry = wanted.args.dry_run;
-    let _lock = (!is_dry).then(systemd::lock).transpose()?;
-    let plan = Plan::make(&wanted).await?;
-    for step in &plan.steps {
-        if !json {
-            say!("{}{step}", if is_dry { "would " } else { "" });
+    let _lock = (!wanted.args.dry_run).then(systemd::lock).transpose()?;
+
+    let cluster = Locator { credential: locator.credential.clone(), ..own_cluster() };
+    let mut run = Run { cluster, json, report: Report::default() };
+    let report = if wanted.args.leave.is_some() {
+        run.take(&wanted, &leaving::plan(&wanted, &run.cluster).await?).await?;
+        run.report.has_left = true;
+        run.report
+    } else {
+        if let Some(own) = daemon_credential(&config.node) {
+            wanted.learn_masters(&own);
         }
-        if !is_dry {
-            step.take(&wanted).await?;
-        }
-    }
-    let report =
-        if is_dry { Report::of_plan(&plan) } else { Report::gather(&wanted, &plan).await? };
+        wanted.find_way_to_masters().await;
+        wanted.warn_of_missing_data(&config);
+        run.set_up(wanted).await?
+    };
     report.print(json);
     Ok(())
+}
+
+/// One run of the command.
+struct Run {
+    cluster: Locator,
+    json: bool,
+    report: Report,
+}
+
+impl Run {
+    async fn set_up(mut self, mut wanted: Wanted) -> Result<Report, Fail> {
+        self.take(&wanted, &recovery::plan(&wanted).await?).await?;
+        if wanted.args.restore.is_some() || !wanted.args.alone.is_empty() {
+            wanted.survivor = recovery::own_key()?;
+        }
+
+        let plan = Plan::make(&wanted).await?;
+        self.take(&wanted, &plan.steps).await?;
+        if wanted.args.dry_run { Ok(self.report) } else { self.report.gather(&wanted, &plan).await }
+    }
+
+    async fn take(&mut self, wanted: &Wanted, steps: &[Step]) -> Result<(), Fail> {
+        for step in steps {
+            if !self.json {
+                say!("{}{step}", if wanted.args.dry_run { "would " } else { "" });
+            }
+            self.report.add_step(step.to_string());
+            if !wanted.args.dry_run {
+                step.take(wanted, &self.cluster).await?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Finds the masters through the daemons of this machine.

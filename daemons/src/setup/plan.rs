@@ -4,56 +4,96 @@ use super::preflight::{self, Ports};
 use super::settings::Settings;
 use super::steps::{BACKUP_TIMER, Step};
 use super::wanted::Wanted;
-use super::{dirs, founding, fstab, systemd};
+use super::{choices, dirs, founding, fstab, systemd};
+use bytes::Bytes;
 use mooseng_core::pb::{Credential, NodeRole};
 use mooseng_core::trust::hex;
-use mooseng_fuse::mountinfo;
 use mooseng_process::config::{Config, DEFAULT_FILE};
 use mooseng_process::credentials;
 use mooseng_process::fail::Fail;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use toml_edit::Value;
 
 pub const DAEMONS: [NodeRole; 2] = [NodeRole::Master, NodeRole::Chunkserver];
-/// The master's directory unless the configuration or the user names another.
-const MASTER_DIR: &str = "/var/lib/mooseng";
 
 /// The missing steps, in their order.
 pub struct Plan {
     pub steps: Vec<Step>,
     /// The configuration after the steps.
     pub config: Config,
-    /// The mount point, if the machine is to mount.
-    pub mount: Option<PathBuf>,
+    /// The mount points that the command is about.
+    pub mounts: Vec<PathBuf>,
+    /// The setting `survivor` changes.
+    pub follows_survivor: bool,
 }
 
-fn dirs_of(role: NodeRole, config: &Config) -> &[PathBuf] {
+/// The data directories of a daemon.
+pub fn dirs_of(role: NodeRole, config: &Config) -> &[PathBuf] {
     if role == NodeRole::Master { config.node.data_dir.as_slice() } else { &config.node.data_dirs }
+}
+
+/// Whether the daemon runs, and must restart for these changes.
+pub fn is_outdated_by(role: NodeRole, settings: &Settings) -> bool {
+    let follows = role == NodeRole::Chunkserver && settings.has_changed("survivor");
+    let is_concerned =
+        ["labels", "advertise", "masters"].iter().any(|key| settings.has_changed(key));
+    (follows || is_concerned) && systemd::has_process(&systemd::unit_of(role))
+}
+
+/// The configuration and its directory, if an editor or a mkdir under umask 077 has closed them.
+fn closed_config() -> impl Iterator<Item = PathBuf> {
+    let file = Path::new(DEFAULT_FILE);
+    let is_closed = |path: &&Path| {
+        path.metadata().is_ok_and(|it| (it.uid(), it.gid(), it.mode() & 0o005) == (0, 0, 0))
+    };
+    // A token in the file is a reason to keep it closed.
+    let is_public = Config::load(None).is_ok_and(|config| config.cluster.token.is_none());
+    file.ancestors().take(2).filter(is_closed).filter(move |_| is_public).map(Path::to_owned)
 }
 
 impl Plan {
     pub async fn make(wanted: &Wanted) -> Result<Plan, Fail> {
         let mut settings = Settings::load()?;
-        choose_settings(wanted, &mut settings)?;
-        let mount = wanted.args.mount.as_deref().map(dirs::mount_point).transpose()?;
-        let mut plan = Plan { steps: Vec::new(), config: settings.config()?, mount };
+        let disks = choices::apply(wanted, &mut settings)?;
+        let mut plan = Plan {
+            steps: closed_config().map(Step::OpenConfig).collect(),
+            config: settings.config()?,
+            mounts: Vec::new(),
+            follows_survivor: settings.has_changed("survivor"),
+        };
         if wanted.args.new {
             plan.check_founder()?;
         }
-        for role in DAEMONS.into_iter().filter(|role| wanted.has(*role)) {
-            plan.add_daemon(wanted, role)?;
+
+        for role in DAEMONS {
+            let is_outdated = is_outdated_by(role, &settings) || systemd::needs_restart(role);
+            if wanted.has(role) {
+                plan.add_daemon(wanted, role, &disks, is_outdated)?;
+            } else if is_outdated && systemd::has_process(&systemd::unit_of(role)) {
+                plan.steps.push(Step::Restart(role));
+            }
         }
-        plan.add_mount(wanted)?;
+        plan.add_mounts(wanted)?;
+
         let masters = plan.preflight(wanted).await?;
-        // The package's address is right on a machine that has a master already.
-        if !settings.is_chosen("cluster", "masters") && plan.credential(NodeRole::Master).is_none()
-        {
-            settings.set(("cluster", "masters"), Value::from_iter(masters), false)?;
+        if !masters.is_empty() && plan.lacks_masters(&settings)? {
+            settings.set(("cluster", "masters"), Value::from_iter(masters));
         }
         if !settings.changes.is_empty() {
             plan.steps.insert(0, Step::Configure(Box::new(settings)));
         }
         Ok(plan)
+    }
+
+    /// Whether the configured masters are the package's, or are left from a join that has failed. The
+    /// package's address is right on a machine that has a master already.
+    fn lacks_masters(&self, settings: &Settings) -> Result<bool, Fail> {
+        let joins = self.steps.iter().any(|step| step.new_role().is_some());
+        let has_joined = DAEMONS.into_iter().any(|role| self.credential(role).is_some())
+            || !fstab::own_lines(&fstab::read()?).is_empty();
+        let is_packaged = !settings.is_chosen("cluster", "masters");
+        Ok(joins && (!has_joined || (is_packaged && self.credential(NodeRole::Master).is_none())))
     }
 
     /// `None` until the cluster has admitted the daemon.
@@ -71,7 +111,7 @@ impl Plan {
             [Some(own), _] if has_founded || is_first(&own) => Ok(()),
             [None, _] if has_founded => Err(Fail::new(format!(
                 "this machine has created a cluster, but its master's data is missing: mount that disk, join with \
-                 `mooseng invite master`, or restore a backup; for an empty new cluster remove {}",
+                 `mooseng invite master`, or restore a backup with --restore; for an empty new cluster remove {}",
                 founding::FILE
             ))),
             [Some(own), _] | [_, Some(own)] => Err(Fail::new(format!(
@@ -82,10 +122,16 @@ impl Plan {
         }
     }
 
-    fn add_daemon(&mut self, wanted: &Wanted, role: NodeRole) -> Result<(), Fail> {
+    fn add_daemon(
+        &mut self,
+        wanted: &Wanted,
+        role: NodeRole,
+        disks: &[PathBuf],
+        is_outdated: bool,
+    ) -> Result<(), Fail> {
         systemd::check_unit(role)?;
         // Both daemons read one configuration.
-        for other in DAEMONS {
+        for other in DAEMONS.into_iter().filter(|_| wanted.can_join(role)) {
             if let Some(own) = self.credential(other) {
                 self.check_cluster(wanted, role, &own, &dirs_of(other, &self.config)[0])?;
             }
@@ -94,19 +140,26 @@ impl Plan {
         let dirs = dirs_of(role, &self.config);
         let founds = wanted.args.new && role == NodeRole::Master;
         // A missing directory of a daemon that has joined may be on a disk that is not mounted.
-        let is_new = !dirs.iter().any(|dir| dirs::is_in_use(dir));
-        for dir in dirs {
-            if is_new && !dirs::is_made(dir)? {
+        let is_new = !dirs::any_in_use(dirs) && !wanted.is_restoring(role);
+        let is_added = |dir: &&PathBuf| disks.contains(dir) && !dirs::is_in_use(dir);
+        let unused = Vec::from_iter(dirs.iter().filter(|dir| is_new || is_added(dir)).cloned());
+        for dir in &unused {
+            if !dirs::is_made(dir)? {
                 self.steps.push(Step::MakeDir(dir.clone()));
             }
         }
         if founds && is_new {
             self.steps.push(Step::Found(dirs[0].clone()));
         }
-        if !founds && self.credential(role).is_none() {
+
+        if !founds && self.credential(role).is_none() && wanted.can_join(role) {
             self.steps.push(Step::Join(role));
+        } else if is_outdated && systemd::has_process(&unit) {
+            self.steps.push(Step::Restart(role));
         } else if !systemd::is_active(&unit) {
             self.steps.push(Step::Start(role));
+        } else if role == NodeRole::Chunkserver {
+            self.steps.extend(unused.into_iter().map(Step::AddDisk));
         }
         if !systemd::is_enabled(&unit) {
             self.steps.push(Step::Enable(role));
@@ -120,56 +173,28 @@ impl Plan {
         Ok(())
     }
 
+    /// The cluster of the role's token, or else that of this machine's master.
+    pub(super) fn cluster_to_join(&self, wanted: &Wanted, role: NodeRole) -> Option<Bytes> {
+        let own = || Some(self.credential(NodeRole::Master)?.roster?.cluster);
+        wanted.invitation(role).map(|it| it.cluster.clone()).or_else(own)
+    }
+
     /// Fails unless the credential at `path` is of the cluster that `role` is to join.
-    fn check_cluster(
+    pub(super) fn check_cluster(
         &self,
         wanted: &Wanted,
         role: NodeRole,
         own: &Credential,
         path: &Path,
     ) -> Result<(), Fail> {
-        let founded = || Some(self.credential(NodeRole::Master)?.roster?.cluster);
-        let cluster = wanted.invitation(role).map(|it| it.cluster.clone()).or_else(founded);
-        if cluster.as_ref() == Some(&own.roster().cluster) {
+        if self.cluster_to_join(wanted, role).as_ref() == Some(&own.roster().cluster) {
             return Ok(());
         }
         Err(Fail::new(format!(
-            "{} belongs to another cluster, {}: use a token of that cluster, or move it away",
+            "{} belongs to another cluster, {}: use a token of that cluster, or first run `mooseng setup --leave`",
             path.display(),
             hex(&own.roster().cluster)
         )))
-    }
-
-    fn add_mount(&mut self, wanted: &Wanted) -> Result<(), Fail> {
-        let Some(dir) = self.mount.clone() else { return Ok(()) };
-        let refused = |why| {
-            Err(Fail::usage(format!("--mount {}: {why}; name another directory", dir.display())))
-        };
-        let export = wanted.invitation(NodeRole::Client).map_or(founding::EXPORT, |it| &it.export);
-        let file = Path::new(DEFAULT_FILE).with_file_name(format!("{export}.credential"));
-        let line = fstab::missing_line(&fstab::read()?, &file, &dir)?;
-        let mounted = mountinfo::at(&dir).map_err(|error| Fail::at(&dir, error))?;
-        let mut data = DAEMONS.into_iter().flat_map(|role| dirs_of(role, &self.config));
-        match &mounted {
-            Some(it) if it.kind == "autofs" || Path::new(&it.source) == file => {}
-            Some(_) => return refused("another filesystem is mounted there"),
-            None if dir.to_str().is_none() => return refused("the path is not UTF-8"),
-            None if dir.exists() && !dir.is_dir() => return refused("this is a file"),
-            None if (line.is_some() && !dirs::is_empty(&dir))
-                || data.any(|it| it.starts_with(&dir)) =>
-            {
-                return refused("the mount would hide the files in it");
-            }
-            None => {}
-        }
-        if file.exists() {
-            self.check_cluster(wanted, NodeRole::Client, &credentials::load(&file)?.1, &file)?;
-        } else {
-            self.steps.push(Step::GetCredential(file));
-        }
-        self.steps.extend(line.map(Step::AddToFstab));
-        self.steps.extend(mounted.is_none().then_some(Step::Mount(dir)));
-        Ok(())
     }
 
     /// Checks the roles that are new, so the token of a role that has joined may have ended. Returns
@@ -186,45 +211,4 @@ impl Plan {
         }
         Ok(masters)
     }
-}
-
-/// Sets the keys of `[node]`.
-fn choose_settings(wanted: &Wanted, settings: &mut Settings) -> Result<(), Fail> {
-    let args = &wanted.args;
-    let before = settings.config()?;
-    let has_data = |role| dirs_of(role, &before).iter().any(|dir| dirs::is_in_use(dir));
-    let on_disk = |disk: &Path, name| {
-        dirs::on_disk(disk, name, args.allow_root_disk).map(|dir| dir.display().to_string())
-    };
-    if let Some(disk) = &args.master_disk {
-        settings.set(
-            ("node", "data_dir"),
-            on_disk(disk, "mooseng-master")?.into(),
-            has_data(NodeRole::Master),
-        )?;
-    } else if wanted.has(NodeRole::Master) && before.node.data_dir.is_none() {
-        settings.set(("node", "data_dir"), MASTER_DIR.into(), false)?;
-    }
-    let mut data_dirs = Vec::new();
-    for disk in &args.disk {
-        let dir = on_disk(disk, "mooseng")?;
-        if data_dirs.contains(&dir) {
-            return Err(Fail::usage(format!(
-                "--disk {} is there twice: name each disk once",
-                disk.display()
-            )));
-        }
-        data_dirs.push(dir);
-    }
-    settings.set(
-        ("node", "data_dirs"),
-        Value::from_iter(data_dirs),
-        has_data(NodeRole::Chunkserver),
-    )?;
-    let have_all_joined = DAEMONS.into_iter().filter(|role| wanted.has(*role)).all(has_data);
-    settings.set(("node", "labels"), Value::from_iter(&wanted.labels), have_all_joined)?;
-    if let Some(hosts) = &args.advertise {
-        settings.set(("node", "advertise"), hosts.into(), have_all_joined)?;
-    }
-    Ok(())
 }

@@ -145,6 +145,12 @@ async fn reach(
     Ok(open)
 }
 
+/// Those of these addresses that accept a connection, each once.
+pub async fn reachable(addresses: &[String]) -> Vec<String> {
+    let distinct = std::collections::BTreeSet::from_iter(addresses.iter().cloned());
+    join_all(distinct.into_iter().map(connect)).await.into_iter().flatten().collect()
+}
+
 async fn connect(at: String) -> Result<String, String> {
     let why = match tokio::time::timeout(CONNECT, tokio::net::TcpStream::connect(&at)).await {
         Ok(Ok(_)) => return Ok(at),

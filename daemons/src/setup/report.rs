@@ -29,19 +29,29 @@ pub struct Report {
     missing: Vec<String>,
     /// With `--new`: two for masters, one for chunkservers and one for mounts.
     invitations: Vec<Invitation>,
+    /// With `--restore` or `--alone`: the key that the other machines must be told.
+    survivor: Option<String>,
+    /// The same: what the administrator does next.
+    next: Vec<String>,
+    #[serde(skip)]
+    pub has_left: bool,
 }
 
 impl Report {
-    pub fn of_plan(plan: &Plan) -> Report {
-        let steps = Vec::from_iter(plan.steps.iter().map(ToString::to_string));
-        Report { changed: !steps.is_empty(), steps, ..Report::default() }
+    pub fn add_step(&mut self, step: String) {
+        self.changed = true;
+        self.steps.push(step);
     }
 
-    pub async fn gather(wanted: &Wanted, plan: &Plan) -> Result<Report, Fail> {
-        let mut report = Report::of_plan(plan);
+    pub async fn gather(self, wanted: &Wanted, plan: &Plan) -> Result<Report, Fail> {
+        let mut report = self;
         let sight = if DAEMONS.into_iter().any(|role| wanted.has(role)) {
             let status = await_daemons(wanted, plan).await?;
             report.missing = missing(&status);
+            if wanted.args.restore.is_some() || !wanted.args.alone.is_empty() {
+                report.survivor = wanted.survivor.clone();
+                report.next = after_recovery(wanted, &status);
+            }
             Some(Sight::Cluster(Box::new(status)))
         } else {
             await_verdict(plan).await.map(Sight::Mounts)
@@ -60,7 +70,9 @@ impl Report {
         if json {
             return out::json(self);
         }
-        if !self.changed {
+        if !self.changed && self.has_left {
+            say!("nothing to change: this machine has no such role");
+        } else if !self.changed {
             say!("nothing to change: this machine is set up");
         }
         print_invitations(&self.invitations);
@@ -69,7 +81,20 @@ impl Report {
             crate::cli::status::verdict(verdict, &self.problems);
         }
         self.missing.iter().for_each(|what| say!("still missing: {what}"));
+        self.next.iter().for_each(|what| say!("\n{what}"));
     }
+}
+
+fn after_recovery(wanted: &Wanted, status: &Status) -> Vec<String> {
+    let leader = status.masters.iter().find(|it| it.leader).map_or("ADDRESS", |it| &it.address);
+    let survivor = wanted.survivor.as_ref().map(|key| format!(" --survivor {key}"));
+    let follow = format!(
+        "On each other machine with a chunkserver or a mount:\n  mooseng setup --masters {leader}{}",
+        survivor.unwrap_or_default()
+    );
+    let is_restoring = status.problems.iter().any(|it| it.check == "restoring");
+    let finish = "Then look at your files, and run `mooseng restore finish`.".to_owned();
+    [follow].into_iter().chain(is_restoring.then_some(finish)).collect()
 }
 
 fn print_invitations(all: &[Invitation]) {
@@ -126,7 +151,7 @@ async fn await_daemons(wanted: &Wanted, plan: &Plan) -> Result<Status, Fail> {
             (Some(unit), Ok(None)) if waited > COUNTING => {
                 return Err(Fail::new(format!(
                     "the masters refuse the key of {unit} for the status: if that daemon was removed from the \
-                     cluster, stop it and delete its data first; if it has joined by hand, it needs no setup"
+                     cluster, run `systemctl disable --now {unit}` and `mooseng setup --leave` first; if it has joined by hand, it needs no setup"
                 )));
             }
             (Some(unit), answer) if waited > systemd::PATIENCE => {
@@ -144,7 +169,7 @@ async fn await_daemons(wanted: &Wanted, plan: &Plan) -> Result<Status, Fail> {
 async fn await_verdict(plan: &Plan) -> Option<Mounts> {
     let until = seam::now() + COUNTING;
     loop {
-        let seen = Mounts::ask(plan.mount.as_slice())?;
+        let seen = Mounts::ask(&plan.mounts)?;
         if seen.verdict != "unknown" || seam::now() > until {
             return Some(seen);
         }

@@ -1,5 +1,4 @@
-//! Sets keys in the configuration file. It replaces only values that are still the package's, and
-//! keeps all other lines and comments.
+//! Sets keys in the configuration file. It keeps all other lines and comments.
 
 use mooseng_process::config::{Config, DEFAULT_FILE, text};
 use mooseng_process::fail::Fail;
@@ -72,29 +71,30 @@ impl Settings {
         !present.is_empty() && present != packaged.get(section, key)
     }
 
-    /// Sets a key, unless it has all items of the value already. Fails if another value was chosen,
-    /// or if a daemon has joined with the present one (`is_in_use`).
-    pub fn set(
-        &mut self,
-        (section, key): (&str, &str),
-        value: Value,
-        is_in_use: bool,
-    ) -> Result<(), Fail> {
-        let present = self.get(section, key);
-        if items(&value).iter().all(|item| present.contains(item)) {
-            return Ok(());
+    /// Whether this key has been set or removed.
+    pub fn has_changed(&self, key: &str) -> bool {
+        self.changes.iter().any(|change| change.split(' ').next() == Some(key))
+    }
+
+    /// Removes a key.
+    pub fn remove(&mut self, (section, key): (&str, &str)) {
+        if self.get(section, key).is_empty() {
+            return;
         }
-        if is_in_use || self.is_chosen(section, key) {
-            let other_way = if key == "data_dirs" {
-                "; `mooseng chunkserver add-disk` adds a disk to a running server"
-            } else {
-                ""
-            };
-            return Err(Fail::usage(format!(
-                "{DEFAULT_FILE} has {key} = {present:?}, which setup does not change to {value}: correct \
-                 the command, or edit the file and restart the daemon{other_way}"
-            )));
+
+        self.changes.push(format!("{key} is removed"));
+        let section = spelt(self.document.as_item(), section);
+        let key = spelt(&self.document[&section], key);
+        self.document[&section].as_table_like_mut().map(|table| table.remove(&key));
+    }
+
+    /// Sets a key, unless it has the same items already.
+    pub fn set(&mut self, (section, key): (&str, &str), value: Value) {
+        let sorted = |items: Vec<String>| std::collections::BTreeSet::from_iter(items);
+        if sorted(items(&value)) == sorted(self.get(section, key)) {
+            return;
         }
+
         self.changes.push(format!("{key} = {value}"));
         let section = spelt(self.document.as_item(), section);
         let table = self.document.entry(&section).or_insert(toml_edit::table());
@@ -104,7 +104,6 @@ impl Settings {
             old.decor().clone_into(value.decor_mut());
         }
         table[&key] = Item::Value(value);
-        Ok(())
     }
 }
 
@@ -115,31 +114,32 @@ mod tests {
     const DIRS: (&str, &str) = ("node", "data_dirs");
 
     #[test]
-    fn only_the_packaged_value_changes_and_only_once() {
+    fn only_the_value_changes_and_only_once() {
         let edited = PACKAGED.replace("#level = \"info\"", "level = \"debug\" # for now");
         let mut settings = Settings::parse(&edited).unwrap();
         for _ in 0..2 {
-            settings.set(DIRS, Value::from_iter(["/a"]), false).unwrap();
+            settings.set(DIRS, Value::from_iter(["/a"]));
         }
         assert_eq!(settings.changes, ["data_dirs = [\"/a\"]"]);
         assert_eq!(settings.text(), edited.replace("/var/lib/mooseng-chunkserver", "/a"));
     }
 
     #[test]
-    fn a_value_that_was_chosen_or_is_in_use_stays() {
+    fn a_key_is_found_however_it_is_spelt() {
         let mut settings = Settings::parse("[Node]\nData-Dirs = \"/a/, /b\"\n").unwrap();
-        settings.set(DIRS, Value::from_iter(["/b", "/a"]), true).unwrap();
-        assert!(settings.set(DIRS, Value::from_iter(["/c"]), false).is_err());
+        settings.set(DIRS, Value::from_iter(["/b", "/a"]));
         assert!(settings.changes.is_empty());
-        let mut packaged = Settings::parse(PACKAGED).unwrap();
-        assert!(packaged.set(DIRS, Value::from_iter(["/c"]), true).is_err());
+
+        settings.remove(DIRS);
+        assert!(settings.has_changed("data_dirs") && !settings.has_changed("data_dir"));
+        assert_eq!(settings.text(), "[Node]\n");
     }
 
     #[test]
     fn a_value_stays_text() {
         let mut settings = Settings::parse("").unwrap();
         let dir = "/a \"b\"\n[log]";
-        settings.set(("node", "data_dir"), dir.into(), false).unwrap();
+        settings.set(("node", "data_dir"), dir.into());
         assert_eq!(settings.config().unwrap().node.data_dir, Some(dir.into()));
     }
 }

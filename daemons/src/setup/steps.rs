@@ -1,21 +1,29 @@
 //! The changes that setup makes.
 
+use super::fstab::Line;
+use super::plan::{DAEMONS, is_outdated_by};
+use super::recovery::Restore;
 use super::settings::Settings;
 use super::wanted::Wanted;
-use super::{dirs, founding, fstab, preflight, systemd};
+use super::{bare_dir, dirs, founding, fstab, leaving, mounts, preflight, systemd, updatedb};
 use crate::nodes;
+use mooseng_admin::Locator;
 use mooseng_core::pb::{JoinToken, NodeRole};
 use mooseng_core::seam;
 use mooseng_process::config::DEFAULT_FILE;
 use mooseng_process::credentials;
 use mooseng_process::fail::Fail;
 use std::fmt;
+use std::fs::Permissions;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 pub const BACKUP_TIMER: &str = "mooseng-backup.timer";
 
 pub enum Step {
     Configure(Box<Settings>),
+    /// Lets the daemons' user read the configuration.
+    OpenConfig(PathBuf),
     MakeDir(PathBuf),
     /// Creates the cluster in the master's directory.
     Found(PathBuf),
@@ -30,7 +38,29 @@ pub enum Step {
     /// Stores a mount's credential in this file.
     GetCredential(PathBuf),
     AddToFstab(String),
+    HideFromUpdatedb,
+    LockBareDir(PathBuf),
+    /// Also replaces a mount that has crashed, or still waits for its masters.
     Mount(PathBuf),
+    /// Has a running mount read the setting `survivor`.
+    ReloadMount(PathBuf),
+    /// Enables the units of a mount.
+    KeepMount(PathBuf),
+    /// Starts a daemon whose settings have changed.
+    Restart(NodeRole),
+    /// Gives the running chunkserver a directory.
+    AddDisk(PathBuf),
+    Stop(NodeRole),
+    Restore(Box<Restore>),
+    /// Makes the master the only one, without these regions or masters.
+    GoAlone(Vec<String>),
+    RemoveMount(Line),
+    Drain(u64),
+    /// Stops a daemon, also for later boots.
+    Retire(NodeRole),
+    RemoveServer(u64),
+    RemoveMaster(u64),
+    SetAside(PathBuf),
 }
 
 impl fmt::Display for Step {
@@ -51,6 +81,45 @@ impl fmt::Display for Step {
             Step::GetCredential(file) => write!(f, "get the credential {}", file.display()),
             Step::AddToFstab(line) => write!(f, "add to {}: {line}", fstab::FILE),
             Step::Mount(dir) => write!(f, "mount {}", dir.display()),
+            Step::OpenConfig(path) => write!(f, "let all users read {}", path.display()),
+            Step::HideFromUpdatedb => write!(f, "exclude mounts in {}", updatedb::FILE),
+            Step::LockBareDir(dir) => {
+                write!(f, "make {} reject writes while it is not mounted", dir.display())
+            }
+            Step::ReloadMount(dir) => write!(f, "have the mount at {} reload", dir.display()),
+            Step::KeepMount(dir) => {
+                write!(
+                    f,
+                    "order {} before remote-fs.target, and restart it after a crash",
+                    dir.display()
+                )
+            }
+            Step::Restart(role) => write!(f, "restart {}", systemd::unit_of(*role)),
+            Step::AddDisk(dir) => write!(f, "add {} to the running chunkserver", dir.display()),
+            Step::Stop(role) => write!(f, "stop {}", systemd::unit_of(*role)),
+            Step::Restore(it) => {
+                write!(f, "restore {} into {}", it.backup.describe(), it.dir.display())
+            }
+            Step::GoAlone(lost) => {
+                write!(f, "make this master the only one, without {}", lost.join(", "))
+            }
+            Step::RemoveMount(line) => {
+                write!(f, "unmount {}, and remove it from {}", line.dir.display(), fstab::FILE)
+            }
+            Step::Drain(server) => write!(f, "drain chunkserver s{server}, and wait for that"),
+            Step::Retire(role) => write!(f, "stop and disable {}", systemd::unit_of(*role)),
+            Step::RemoveServer(server) => {
+                write!(f, "remove s{server} from the cluster, once that has declared it dead")
+            }
+            Step::RemoveMaster(node) => write!(f, "remove master m{node} from the cluster"),
+            Step::SetAside(dir) => {
+                write!(
+                    f,
+                    "rename {} to {}, which you can delete",
+                    dir.display(),
+                    dirs::aside(dir).display()
+                )
+            }
         }
     }
 }
@@ -66,9 +135,10 @@ impl Step {
         }
     }
 
-    pub async fn take(&self, wanted: &Wanted) -> Result<(), Fail> {
+    pub async fn take(&self, wanted: &Wanted, cluster: &Locator) -> Result<(), Fail> {
         match self {
-            Step::Configure(it) => dirs::replace(DEFAULT_FILE.as_ref(), &it.text(), 0o644),
+            Step::Configure(settings) => configure(settings),
+            Step::OpenConfig(path) => open_to_all(path).map_err(|error| Fail::at(path, error)),
             Step::MakeDir(dir) => dirs::make(dir),
             Step::Found(dir) => {
                 let config = Settings::load()?.config()?;
@@ -76,8 +146,8 @@ impl Step {
                 nodes::format_master(dir, cluster, wanted.layout, &config.limits.limits()?, true)
                     .map(drop)
             }
-            Step::Join(role) => systemd::start_with(&token(wanted, *role).await?).await,
-            Step::Start(role) => systemd::start(&systemd::unit_of(*role)).await,
+            Step::Join(role) => join(wanted, *role).await,
+            Step::Start(role) | Step::Restart(role) => systemd::restart_daemon(*role).await,
             Step::Enable(role) => systemd::control(&["enable", &systemd::unit_of(*role)]).await,
             Step::Invite => founding::invite().await,
             Step::BackUp => systemd::control(&["enable", "--now", BACKUP_TIMER]).await,
@@ -85,10 +155,100 @@ impl Step {
             Step::AddToFstab(line) => fstab::append(line),
             Step::Mount(dir) => {
                 systemd::control(&["daemon-reload"]).await?;
+                systemd::control(&["stop", &dir.to_string_lossy()]).await?;
                 systemd::start(&dir.to_string_lossy()).await
             }
+            Step::HideFromUpdatedb => updatedb::hide_mounts(),
+            Step::LockBareDir(dir) => bare_dir::lock(dir),
+            Step::ReloadMount(dir) => {
+                systemd::control(&["kill", "--signal=HUP", &dir.to_string_lossy()]).await
+            }
+            Step::KeepMount(dir) => {
+                let [ready, keep] = mounts::units_of(dir);
+                systemd::control(&["enable", "--now", &ready, &keep]).await
+            }
+            Step::AddDisk(dir) => {
+                let dirs = Settings::load()?.config()?.node.data_dirs;
+                let server = dirs::chunkserver_superblock(&dirs)?.server;
+                let added = cluster
+                    .connect()?
+                    .add_disk(server, &dir.to_string_lossy(), String::new())
+                    .await;
+                added.map(drop)
+            }
+            Step::Stop(role) => systemd::control(&["stop", &systemd::unit_of(*role)]).await,
+            Step::Restore(restore) => restore.run(),
+            Step::GoAlone(lost) => go_alone(lost).await,
+            Step::RemoveMount(line) => remove_mount(line).await,
+            Step::Drain(server) => {
+                leaving::drain(&cluster.connect()?, *server, wanted.args.skip_retention).await
+            }
+            Step::Retire(role) => retire(*role).await,
+            Step::RemoveServer(server) => {
+                leaving::remove_server(&cluster.connect()?, *server).await
+            }
+            Step::RemoveMaster(node) => cluster.connect()?.remove_master(*node).await.map(drop),
+            Step::SetAside(dir) => dirs::set_aside(dir),
         }
     }
+}
+
+fn configure(settings: &Settings) -> Result<(), Fail> {
+    let outdated = DAEMONS.into_iter().filter(|role| is_outdated_by(*role, settings));
+    outdated.into_iter().try_for_each(systemd::note_restart)?;
+    dirs::replace(DEFAULT_FILE.as_ref(), &settings.text(), 0o644)
+}
+
+fn open_to_all(path: &Path) -> std::io::Result<()> {
+    let found = path.metadata()?;
+    let added = if found.is_dir() { 0o055 } else { 0o044 };
+    std::fs::set_permissions(path, Permissions::from_mode(found.mode() | added))
+}
+
+async fn join(wanted: &Wanted, role: NodeRole) -> Result<(), Fail> {
+    let token = token(wanted, role).await?.to_word();
+    let options = if wanted.args.observer { "--observer" } else { "" };
+    let variables = format!("MOOSENG_CLUSTER__TOKEN={token}\nSETUP_OPTIONS={options}\n");
+    systemd::start_with(role, &variables).await
+}
+
+async fn go_alone(lost: &[String]) -> Result<(), Fail> {
+    let role = NodeRole::Master;
+    let variables = format!("SETUP_OPTIONS=--alone={}\n", lost.join(","));
+    let started = systemd::start_with(role, &variables).await;
+    if started.is_err() {
+        // The majority may be alive, and need this master.
+        _ = systemd::restart_daemon(role).await;
+    }
+    started
+}
+
+async fn remove_mount(line: &Line) -> Result<(), Fail> {
+    let [ready, keep] = mounts::units_of(&line.dir);
+    let dir = line.dir.to_string_lossy();
+    // systemctl would only say that a job has failed, for example if the mount is busy.
+    if mooseng_fuse::mountinfo::at(&line.dir).is_ok_and(|mounted| mounted.is_some()) {
+        mooseng_mount::unmounting::unmount(&line.dir, Default::default())?;
+    }
+    systemd::control(&["stop", &dir]).await?;
+    systemd::control(&["disable", &ready, &keep]).await?;
+    systemd::control(&["stop", &ready, &keep]).await?;
+    bare_dir::unlock(&line.dir);
+
+    let is_shared = |other: &Line| other != line && other.credential == line.credential;
+    if !fstab::own_lines(&fstab::read()?).iter().any(is_shared) {
+        _ = std::fs::remove_file(&line.credential);
+    }
+    fstab::remove(line)?;
+    systemd::control(&["daemon-reload"]).await
+}
+
+async fn retire(role: NodeRole) -> Result<(), Fail> {
+    if role == NodeRole::Master {
+        systemd::control(&["disable", "--now", BACKUP_TIMER]).await?;
+        _ = std::fs::remove_file(founding::FILE);
+    }
+    systemd::control(&["disable", "--now", &systemd::unit_of(role)]).await
 }
 
 async fn token(wanted: &Wanted, role: NodeRole) -> Result<JoinToken, Fail> {

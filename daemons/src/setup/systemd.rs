@@ -1,12 +1,12 @@
 //! Asks systemd about the package's units, and starts them.
 
 use super::dirs;
-use mooseng_core::pb::{JoinToken, NodeRole, Owner};
+use mooseng_core::pb::{NodeRole, Owner};
 use mooseng_core::seam;
 use mooseng_process::fail::Fail;
 use std::fs::File;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -79,6 +79,34 @@ fn property(unit: &str, name: &str) -> String {
     output("systemctl", &["show", "--value", "--property", name, unit])
 }
 
+/// A path as the instance of a unit.
+pub fn escape(dir: &Path) -> String {
+    output("systemd-escape", &["--path", &dir.to_string_lossy()])
+}
+
+fn restart_note(role: NodeRole) -> PathBuf {
+    Path::new(RUN_DIR).join(format!("{}.restart", role.word()))
+}
+
+/// Records that a running daemon has outdated settings, in case this command is interrupted.
+pub fn note_restart(role: NodeRole) -> Result<(), Fail> {
+    File::create(restart_note(role)).map(drop).map_err(|error| Fail::at(RUN_DIR.as_ref(), error))
+}
+
+pub fn needs_restart(role: NodeRole) -> bool {
+    restart_note(role).exists()
+}
+
+/// Starts a daemon with the present settings, whether or not it is running.
+pub async fn restart_daemon(role: NodeRole) -> Result<(), Fail> {
+    let unit = unit_of(role);
+    if needs_restart(role) {
+        control(&["stop", &unit]).await?;
+        _ = std::fs::remove_file(restart_note(role));
+    }
+    start(&unit).await
+}
+
 pub fn is_active(unit: &str) -> bool {
     property(unit, "ActiveState") == "active"
 }
@@ -137,13 +165,14 @@ pub fn last_error(unit: &str) -> Option<String> {
     said.lines().rev().find_map(|line| line.strip_prefix("mooseng: ")).map(str::to_owned)
 }
 
-/// Starts a daemon that is new to the cluster with its token.
-pub async fn start_with(token: &JoinToken) -> Result<(), Fail> {
-    let unit = unit_of(token.role());
-    let file = Path::new(RUN_DIR).join(format!("{}.env", token.role().word()));
-    // A daemon that was started without the token waits for an administrator.
+/// Starts a daemon once with these lines of variables, such as its token.
+pub async fn start_with(role: NodeRole, variables: &str) -> Result<(), Fail> {
+    let unit = unit_of(role);
+    let file = Path::new(RUN_DIR).join(format!("{}.env", role.word()));
+    // A daemon that was started without its token waits for an administrator.
     control(&["stop", &unit]).await?;
-    dirs::replace(&file, &format!("MOOSENG_CLUSTER__TOKEN={}\n", token.to_word()), 0o600)?;
+    _ = std::fs::remove_file(restart_note(role));
+    dirs::replace(&file, variables, 0o600)?;
     let started = start(&unit).await;
     if started.is_err() {
         let _ = control(&["stop", &unit]).await;

@@ -1,18 +1,59 @@
 //! Reads the flags and the tokens, and refuses those that do not fit together.
 
-use super::Args;
+use super::choices::ALL_ADDRESSES;
+use super::plan::dirs_of;
+use super::{Args, dirs, fstab, preflight, systemd};
 use mooseng_admin::classes;
 use mooseng_core::erasure::Layout;
 use mooseng_core::labels;
 use mooseng_core::pb::{Credential, Invitation, JoinToken, NodeRole};
 use mooseng_core::trust::token::is_token;
-use mooseng_process::config::address;
+use mooseng_process::config::{Config, address};
+use mooseng_process::credentials;
 use mooseng_process::fail::Fail;
 use std::io::Read;
 use std::path::Path;
 
 /// Most bytes that are read from a file with tokens.
 const FILE_BYTES_MAX: u64 = 64 << 10;
+
+/// A role as the user names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Role {
+    Master,
+    Chunkserver,
+    Mount,
+}
+
+/// The roles that this machine has already.
+#[derive(Clone, Copy, Default)]
+pub struct Present {
+    master: bool,
+    chunkserver: bool,
+    mount: bool,
+    /// The master has a credential, so root can invite this machine's other roles.
+    can_invite: bool,
+}
+
+impl Present {
+    pub fn find(config: &Config) -> Result<Present, Fail> {
+        let has = |role| dirs::any_in_use(dirs_of(role, config));
+        Ok(Present {
+            master: has(NodeRole::Master),
+            chunkserver: has(NodeRole::Chunkserver),
+            mount: !fstab::own_lines(&fstab::read()?).is_empty(),
+            can_invite: credentials::of_daemon(dirs_of(NodeRole::Master, config)).is_some(),
+        })
+    }
+
+    fn has(self, role: NodeRole) -> bool {
+        match role {
+            NodeRole::Master => self.master,
+            NodeRole::Chunkserver => self.chunkserver,
+            _ => self.mount,
+        }
+    }
+}
 
 /// What the user wants this machine to be.
 pub struct Wanted {
@@ -21,12 +62,17 @@ pub struct Wanted {
     pub labels: Vec<String>,
     /// The addresses of `--masters`, or else those in the tokens.
     pub masters: Vec<String>,
+    /// The key of a master that was restored or has gone on alone.
+    pub survivor: Option<String>,
+    present: Present,
+    has_typed_masters: bool,
     /// At most one for each role, and all of one cluster.
     tokens: Vec<JoinToken>,
 }
 
 impl Wanted {
-    pub fn read(args: Args, mut masters: Vec<String>) -> Result<Wanted, Fail> {
+    pub fn read(args: Args, mut masters: Vec<String>, present: Present) -> Result<Wanted, Fail> {
+        let has_typed_masters = !masters.is_empty();
         let mut words = args.join.clone();
         for file in &args.join_file {
             words.extend(tokens_in(file)?);
@@ -44,12 +90,25 @@ impl Wanted {
                 "--label names the regions {one} and {other}: give one"
             )));
         }
-        if let Some(typed) = &args.advertise
+        if let Some(typed) = args.advertise.as_ref().filter(|it| *it != ALL_ADDRESSES)
             && address::advertised(typed, 0)?.split(',').any(|it| address::port_of(it) != 0)
         {
             return Err(Fail::usage(format!("--advertise {typed}: leave out the port")));
         }
-        let wanted = Wanted { args, layout, labels, masters, tokens };
+        // The names go into a file of variables.
+        let is_odd = |c: char| c.is_whitespace() || "\"'\\$".contains(c);
+        if args.alone.iter().any(|name| name.is_empty() || name.contains(is_odd)) {
+            return Err(Fail::usage(
+                "--alone: name the lost regions or masters, such as eu or m1,m2",
+            ));
+        }
+
+        let survivor = args.survivor.as_deref().map(survivor_key).transpose()?;
+        let wanted =
+            Wanted { args, layout, labels, masters, survivor, present, has_typed_masters, tokens };
+        if wanted.args.leave.is_some() {
+            return Ok(wanted);
+        }
         wanted.mismatch().map_or(Ok(wanted), |why| Err(Fail::usage(why)))
     }
 
@@ -57,7 +116,8 @@ impl Wanted {
         let Wanted { args, tokens, .. } = self;
         let cluster = |token: &JoinToken| token.invitation.clone().unwrap_or_default().cluster;
         let is_server = self.has(NodeRole::Master) || self.has(NodeRole::Chunkserver);
-        Some(if !args.new && tokens.is_empty() {
+        let is_member = is_server || self.present.mount;
+        Some(if tokens.is_empty() && !is_member {
             "give --new to create a cluster, or --join TOKEN to join one"
         } else if tokens.iter().any(|it| cluster(it) != cluster(&tokens[0])) {
             "the tokens are of different clusters: get all from one cluster"
@@ -65,14 +125,19 @@ impl Wanted {
             "two tokens have the same role: give one token for each role"
         } else if !args.disk.is_empty() && !self.has(NodeRole::Chunkserver) {
             "--disk needs a chunkserver's token: add one from `mooseng invite chunkserver` with a further --join"
-        } else if args.disk.is_empty() && self.has(NodeRole::Chunkserver) {
+        } else if args.disk.is_empty()
+            && self.has(NodeRole::Chunkserver)
+            && !self.present.chunkserver
+        {
             "a chunkserver needs its disks: add --disk DIR for each mounted disk"
         } else if args.mount.is_some() && !self.has(NodeRole::Client) {
             "--mount needs a mount's token: add one from `mooseng invite mount` with a further --join"
-        } else if args.mount.is_none() && self.has(NodeRole::Client) {
+        } else if args.mount.is_none() && self.token(NodeRole::Client).is_some() {
             "a mount needs its directory: add --mount DIR"
         } else if args.master_disk.is_some() && !self.has(NodeRole::Master) {
             "--master-disk needs a master's token: add one from `mooseng invite master` with a further --join"
+        } else if args.observer && self.token(NodeRole::Master).is_none() {
+            "--observer needs a master's token: add one from `mooseng invite master` with --join"
         } else if !is_server && (!args.label.is_empty() || args.advertise.is_some()) {
             "--label and --advertise are for masters and chunkservers: leave them out for a mount"
         } else {
@@ -91,11 +156,62 @@ impl Wanted {
 
     /// Whether the machine is to have this role.
     pub fn has(&self, role: NodeRole) -> bool {
-        match role {
-            _ if !self.args.new => self.token(role).is_some(),
+        let is_asked_for = match role {
             NodeRole::Chunkserver => !self.args.disk.is_empty(),
             NodeRole::Client => self.args.mount.is_some(),
-            _ => true,
+            _ => self.args.new,
+        };
+        self.token(role).is_some()
+            || self.is_restoring(role)
+            || (is_asked_for && self.can_join(role))
+            || (self.is_about_all_roles() && self.present.has(role))
+    }
+
+    /// Without a token and without `--new`, the command is about all that the machine has.
+    pub fn is_about_all_roles(&self) -> bool {
+        self.tokens.is_empty() && !self.args.new
+    }
+
+    /// Whether the role has a token, or this machine's master can make one.
+    pub fn can_join(&self, role: NodeRole) -> bool {
+        let invites = self.args.new || (self.is_about_all_roles() && self.present.can_invite);
+        self.token(role).is_some() || (invites && (self.args.new || role != NodeRole::Master))
+    }
+
+    pub fn is_restoring(&self, role: NodeRole) -> bool {
+        role == NodeRole::Master && self.args.restore.is_some()
+    }
+
+    /// Whether `--masters` names new addresses of this machine's cluster.
+    pub fn moves_masters(&self) -> bool {
+        self.has_typed_masters && self.is_about_all_roles()
+    }
+
+    /// A master's first address may be in a network that this machine lacks.
+    pub async fn find_way_to_masters(&mut self) {
+        let invitations = self.tokens.iter().flat_map(|token| &token.invitation);
+        let others = Vec::from_iter(invitations.flat_map(|it| it.other_addresses.clone()));
+        if self.has_typed_masters || others.is_empty() {
+            return;
+        }
+
+        if preflight::reachable(&self.masters).await.is_empty() {
+            let found = preflight::reachable(&others).await;
+            self.masters = if found.is_empty() { std::mem::take(&mut self.masters) } else { found };
+        }
+    }
+
+    /// Warns of daemons that start at boot, but have no data.
+    pub fn warn_of_missing_data(&self, config: &Config) {
+        for role in super::plan::DAEMONS.into_iter().filter(|role| !self.has(*role)) {
+            let unit = systemd::unit_of(role);
+            if self.is_about_all_roles() && systemd::is_enabled(&unit) {
+                eprintln!(
+                    "warning: {unit} has no data in {:?}: mount its disk, or join again with `mooseng invite {}`",
+                    dirs_of(role, config),
+                    role.word()
+                );
+            }
         }
     }
 
@@ -107,6 +223,17 @@ impl Wanted {
     pub fn invitation(&self, role: NodeRole) -> Option<&Invitation> {
         self.token(role)?.invitation.as_ref()
     }
+}
+
+/// The key, which may be pasted with the name of its variable.
+fn survivor_key(typed: &str) -> Result<String, Fail> {
+    let key = typed.rsplit('=').next().unwrap_or(typed).trim().to_lowercase();
+    if key.len() < 16 || !key.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err(Fail::usage(
+            "--survivor: copy the whole key that --restore or --alone has printed",
+        ));
+    }
+    Ok(key)
 }
 
 /// The file may also hold the whole command that `mooseng invite` prints.
@@ -166,7 +293,8 @@ mod tests {
             (vec![master[..master.len() - 1].to_owned()], Args::default(), "missing letter"),
             (vec![JoinToken::default().to_word()], Args::default(), "start by hand"),
         ] {
-            let fail = Wanted::read(Args { join, ..args }, Vec::new()).err().unwrap();
+            let fail =
+                Wanted::read(Args { join, ..args }, Vec::new(), Present::default()).err().unwrap();
             assert!(fail.code() == 2 && fail.to_string().contains(why), "{fail}");
         }
     }

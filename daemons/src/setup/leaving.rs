@@ -1,0 +1,207 @@
+//! `mooseng setup --leave`: takes roles of this machine out of their cluster.
+//!
+//! No step deletes data. The masters refuse to remove a chunkserver that a chunk still needs, and the
+//! directories of a removed daemon are only renamed.
+
+use super::plan::{DAEMONS, dirs_of};
+use super::settings::Settings;
+use super::steps::Step;
+use super::wanted::{Role, Wanted};
+use super::{dirs, fstab, mounts, systemd};
+use mooseng_admin::status::{Server, Status};
+use mooseng_admin::{Locator, Masters};
+use mooseng_core::pb::{Credential, NodeRole};
+use mooseng_core::seam;
+use mooseng_process::config::Config;
+use mooseng_process::credentials;
+use mooseng_process::fail::Fail;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const PAUSE: Duration = Duration::from_secs(1);
+/// A drain that moves no replica for so long counts as stuck.
+const STUCK_AFTER: Duration = Duration::from_secs(600);
+
+pub async fn plan(wanted: &Wanted, cluster: &Locator) -> Result<Vec<Step>, Fail> {
+    let config = Settings::load()?.config()?;
+    let named = wanted.args.leave.as_deref().unwrap_or_default();
+    let leaves = |role| named.contains(&role) || (named.is_empty() && wanted.args.mount.is_none());
+
+    let mut steps = Vec::new();
+    if leaves(Role::Mount) || wanted.args.mount.is_some() {
+        steps.extend(mounts_to_remove(wanted, &config)?.into_iter().map(Step::RemoveMount));
+    }
+    // The master comes last, because it may be this machine's way to the others.
+    for (role, daemon) in
+        [(Role::Chunkserver, NodeRole::Chunkserver), (Role::Master, NodeRole::Master)]
+    {
+        if leaves(role) {
+            steps.extend(plan_daemon(daemon, &config, cluster).await?);
+        }
+    }
+    Ok(steps)
+}
+
+fn mounts_to_remove(wanted: &Wanted, config: &Config) -> Result<Vec<fstab::Line>, Fail> {
+    let mut lines = fstab::own_lines(&fstab::read()?);
+    if let Some(typed) = &wanted.args.mount {
+        let dir = dirs::mount_point(typed)?;
+        lines.retain(|line| line.dir == dir);
+        return Ok(lines);
+    }
+
+    let own = DAEMONS.into_iter().find_map(|role| credentials::of_daemon(dirs_of(role, config)));
+    let cluster_of = |line: &fstab::Line| mounts::cluster_of(&line.credential);
+    if let Some(own) = own {
+        lines.retain(|line| cluster_of(line).is_none_or(|it| it == own.roster().cluster));
+    } else if BTreeSet::from_iter(lines.iter().filter_map(cluster_of)).len() > 1 {
+        return Err(Fail::usage("this machine mounts several clusters: name one with --mount DIR"));
+    }
+    Ok(lines)
+}
+
+async fn plan_daemon(
+    role: NodeRole,
+    config: &Config,
+    cluster: &Locator,
+) -> Result<Vec<Step>, Fail> {
+    let unit = systemd::unit_of(role);
+    let is_retired = !systemd::is_enabled(&unit) && !systemd::has_process(&unit);
+    let in_use = dirs_of(role, config).iter().filter(|dir| dirs::is_in_use(dir));
+    let mut data = Vec::from_iter(in_use.cloned());
+    let Some(own) = credentials::of_daemon(&data) else {
+        if is_retired && data.is_empty() {
+            return Ok(Vec::new());
+        }
+        return Err(Fail::new(format!(
+            "{unit} has no credential in its directories: mount its disks, or remove it with `mooseng {} remove` \
+             on a master and run `systemctl disable --now {unit}`",
+            role.word()
+        )));
+    };
+
+    let status = cluster.connect()?.status_if_allowed().await;
+    let mut steps = match status {
+        Ok(Some(status)) if role == NodeRole::Master => plan_master(&own, &status)?,
+        Ok(Some(status)) => {
+            let disks = dirs::chunkserver_superblock(&data)?;
+            // A disk that `add-disk` has added is not in the configuration.
+            let added = disks.places.iter().map(|place| PathBuf::from(&place.path));
+            data.extend(Vec::from_iter(
+                added.filter(|it| !data.contains(it) && dirs::is_in_use(it)),
+            ));
+            plan_chunkserver(disks.server, &status, is_retired)
+        }
+        // The masters refuse the key of a daemon that they have removed.
+        Ok(None) if is_retired => Vec::new(),
+        Ok(None) => {
+            return Err(Fail::new(format!(
+                "the masters refuse the key of {unit}: name an administrator's with --credential, or if it was \
+                 removed already, run `systemctl disable --now {unit}` first"
+            )));
+        }
+        Err(fail) => return Err(fail),
+    };
+    if is_retired {
+        steps.retain(|step| !matches!(step, Step::Retire(_)));
+    }
+    steps.extend(data.into_iter().map(Step::SetAside));
+    Ok(steps)
+}
+
+fn plan_chunkserver(server: u64, status: &Status, is_retired: bool) -> Vec<Step> {
+    let role = NodeRole::Chunkserver;
+    let mut steps = Vec::new();
+    let is_member = status.servers.iter().any(|it| it.server == server && it.state != "removed");
+    if is_member && !is_retired {
+        if !systemd::is_active(&systemd::unit_of(role)) {
+            steps.push(Step::Start(role));
+        }
+        steps.push(Step::Drain(server));
+    }
+
+    steps.push(Step::Retire(role));
+    steps.extend(is_member.then_some(Step::RemoveServer(server)));
+    steps
+}
+
+fn plan_master(own: &Credential, status: &Status) -> Result<Vec<Step>, Fail> {
+    let listed = own.roster().masters.iter().find(|it| it.key == own.key());
+    let member = listed.and_then(|it| status.masters.iter().find(|member| member.node == it.node));
+    let Some(member) = member else { return Ok(vec![Step::Retire(NodeRole::Master)]) };
+
+    let others = || status.masters.iter().filter(|it| it.voter && it.node != member.node);
+    let alive = others().filter(|it| it.alive != Some(false)).count();
+    if alive * 2 <= others().count() {
+        return Err(Fail::new(
+            "without this master the cluster would have no quorum: first add or start other masters",
+        ));
+    }
+    Ok(vec![Step::RemoveMaster(member.node), Step::Retire(NodeRole::Master)])
+}
+
+/// Waits until the status shows this machine's chunkserver alive.
+async fn await_server(masters: &Masters, server: u64) -> Result<Server, Fail> {
+    let until = seam::now() + systemd::PATIENCE;
+    loop {
+        let mut servers = masters.status().await?.servers.into_iter();
+        if let Some(found) = servers.find(|it| it.server == server && it.alive) {
+            return Ok(found);
+        }
+        if seam::now() > until {
+            return Err(Fail::new(
+                "this machine's chunkserver does not serve: see `journalctl -u mooseng-chunkserver`",
+            ));
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Drains this machine's chunkserver, and waits for as long as the drain advances.
+pub async fn drain(masters: &Masters, server: u64, skips_retention: bool) -> Result<(), Fail> {
+    if await_server(masters, server).await?.state != "draining" {
+        masters.drain_server(server, (false, false)).await?;
+    }
+
+    let mut least = (u64::MAX, seam::now());
+    loop {
+        let Server { replicas: left, awaits_retention, .. } = await_server(masters, server).await?;
+        if left == 0 || (awaits_retention && skips_retention) {
+            return Ok(());
+        }
+        if awaits_retention {
+            return Err(Fail::new(format!(
+                "all data of s{server} has moved, but recent backups may need its {left} old replicas: repeat this \
+                 command when `mooseng status` calls it drained, or add --skip-retention and make a new backup"
+            )));
+        }
+
+        if left < least.0 {
+            least = (left, seam::now());
+        } else if seam::now().since(least.1) > STUCK_AFTER {
+            return Err(Fail::new(format!(
+                "the drain has {left} replicas left, and does not advance: `mooseng status` says what it waits \
+                 for; it goes on, and this command can be repeated"
+            )));
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Removes this machine's stopped chunkserver, once the masters have declared it dead.
+pub async fn remove_server(masters: &Masters, server: u64) -> Result<(), Fail> {
+    let server_dead = Settings::load()?.config()?.limits.limits()?.server_dead;
+    let until = seam::now() + server_dead + systemd::PATIENCE;
+    loop {
+        match masters.remove_server(server).await {
+            Ok(_) => return Ok(()),
+            Err(fail) if seam::now() > until => {
+                return Err(Fail::new(format!(
+                    "{fail}; repeat this command, or run `mooseng setup` to start the chunkserver again"
+                )));
+            }
+            Err(_) => tokio::time::sleep(PAUSE).await,
+        }
+    }
+}

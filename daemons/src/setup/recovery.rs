@@ -1,0 +1,100 @@
+//! `mooseng setup --restore` and `--alone`. Their steps make this machine's master the only one, and come
+//! before the usual steps.
+
+use super::plan::dirs_of;
+use super::settings::Settings;
+use super::steps::Step;
+use super::wanted::Wanted;
+use super::{choices, dirs, systemd};
+use crate::cli::restore::{RestoreOptions, S3_WARNING, VettedBackup};
+use mooseng_core::pb::{Credential, NodeRole};
+use mooseng_core::trust::hex;
+use mooseng_process::config::Config;
+use mooseng_process::credentials;
+use mooseng_process::fail::Fail;
+use std::path::{Path, PathBuf};
+
+/// The file in a master's directory that names the backup from which setup has made it.
+const ORIGIN_FILE: &str = "restored-from";
+
+/// A restore into a master's directory.
+pub struct Restore {
+    pub backup: VettedBackup,
+    pub dir: PathBuf,
+}
+
+impl Restore {
+    pub fn run(&self) -> Result<(), Fail> {
+        self.backup.restore(&self.dir)?;
+        dirs::replace(&self.dir.join(ORIGIN_FILE), &self.backup.identity(), 0o644)?;
+        eprintln!(
+            "warning: keys that were revoked since the backup are valid again; see `mooseng ca list`"
+        );
+        eprintln!("warning: {S3_WARNING}");
+        Ok(())
+    }
+}
+
+pub async fn plan(wanted: &Wanted) -> Result<Vec<Step>, Fail> {
+    match &wanted.args.restore {
+        Some(file) => plan_restore(wanted, file).await,
+        None if wanted.args.alone.is_empty() => Ok(Vec::new()),
+        None => plan_alone(wanted),
+    }
+}
+
+fn own_credential(config: &Config) -> Option<Credential> {
+    credentials::of_daemon(dirs_of(NodeRole::Master, config))
+}
+
+/// The key by which the other machines trust this machine's master.
+pub fn own_key() -> Result<Option<String>, Fail> {
+    Ok(own_credential(&Settings::load()?.config()?).map(|own| hex(&own.key())))
+}
+
+async fn plan_restore(wanted: &Wanted, file: &Path) -> Result<Vec<Step>, Fail> {
+    let mut settings = Settings::load()?;
+    choices::apply(wanted, &mut settings)?;
+    let config = settings.config()?;
+    let dir = dirs_of(NodeRole::Master, &config)[0].clone();
+
+    let args = &wanted.args;
+    let options = RestoreOptions {
+        newest: args.newest || file.is_dir(),
+        epoch: args.epoch,
+        revoke: args.revoke.clone(),
+        key: args.key.clone(),
+    };
+    let backup = VettedBackup::open(&config, file, &options).await?;
+    if std::fs::read_to_string(dir.join(ORIGIN_FILE)).is_ok_and(|it| it == backup.identity()) {
+        return Ok(Vec::new());
+    }
+    if dirs::is_in_use(&dir) {
+        let why = "the directory has a master's data: if that master is to stay, leave out --restore; \
+                   otherwise stop mooseng-master and move the directory away";
+        return Err(Fail::at(&dir, why));
+    }
+
+    let mut steps = Vec::new();
+    if systemd::has_process(&systemd::unit_of(NodeRole::Master)) {
+        steps.push(Step::Stop(NodeRole::Master));
+    }
+    if !settings.changes.is_empty() {
+        steps.push(Step::Configure(Box::new(settings)));
+    }
+    if !dirs::is_made(&dir)? {
+        steps.push(Step::MakeDir(dir.clone()));
+    }
+    steps.push(Step::Restore(Box::new(Restore { backup, dir })));
+    Ok(steps)
+}
+
+fn plan_alone(wanted: &Wanted) -> Result<Vec<Step>, Fail> {
+    let own = own_credential(&Settings::load()?.config()?).ok_or_else(|| {
+        Fail::usage(
+            "--alone needs a master on this machine: run it on the one with the longest log",
+        )
+    })?;
+    let has_others = own.roster().masters.iter().any(|master| master.key != own.key());
+    Ok(Vec::from_iter(has_others.then(|| Step::GoAlone(wanted.args.alone.clone()))))
+}
