@@ -491,7 +491,8 @@ pub async fn refresh(
         if guard!(CLAIMED_EPOCH_BELIEVED, !trust.is_usable() && key != survivor) {
             return Err(NotAdmitted::Unreachable(format!(
                 "the master with the key {key} has gone on alone: if an administrator has done that, \
-                 start this program with MOOSENG_CLUSTER__SURVIVOR={key}"
+                 run `mooseng setup --survivor KEY`, or start this program with \
+                 MOOSENG_CLUSTER__SURVIVOR={key}"
             )));
         }
         trust.adopt(roster);

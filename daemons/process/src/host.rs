@@ -1,7 +1,7 @@
 //! Tells whether the host is shutting down, or has just booted.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// `mooseng-shutdown.service` touches this file when a shutdown begins.
 const SHUTDOWN_FILE: &str = "/run/mooseng-shutdown";
@@ -20,7 +20,11 @@ pub fn is_stopping() -> bool {
 /// previous start.
 pub fn note_start(dir: &Path) -> bool {
     let file = dir.join(BOOT_FILE);
-    let boot = mooseng_core::seam::real::boot_id();
+    // A container with systemd boots without the kernel, whose boot id a sandboxed daemon sees.
+    let systemd_began = std::fs::metadata("/run/systemd/system").and_then(|it| it.created()).ok();
+    let systemd_began = systemd_began.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let kernel = mooseng_core::seam::real::boot_id();
+    let boot = format!("{kernel} {}\n", systemd_began.unwrap_or_default().as_nanos());
     let previous = std::fs::read_to_string(&file).ok();
     if previous.as_ref() == Some(&boot) {
         return false;

@@ -135,6 +135,18 @@ pub fn make(dir: &Path) -> Result<(), Fail> {
     work().map_err(|error| Fail::at(dir, format!("{error}; check that its disk is writable")))
 }
 
+/// Gives a daemon's files to the daemons' user, whose number may differ after a reinstallation.
+pub fn hand_over(dir: &Path) -> Result<(), Fail> {
+    let owner = systemd::user()?;
+    // chown(1) changes the top last, so an interrupted run is repeated.
+    let owner = format!("{}:{}", owner.uid, owner.gid);
+    let status = std::process::Command::new("chown").args(["-hR", &owner]).arg(dir).status();
+    match status.map_err(|error| Fail::new(format!("chown: {error}")))?.success() {
+        true => Ok(()),
+        false => Err(Fail::at(dir, "its owner cannot be changed: check that its disk is writable")),
+    }
+}
+
 /// Replaces a file durably, and never leaves half of it. A new file gets `mode`.
 pub fn replace(path: &Path, text: &str, mode: u32) -> Result<(), Fail> {
     let work = || {

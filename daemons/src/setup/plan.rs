@@ -148,6 +148,11 @@ impl Plan {
                 self.steps.push(Step::MakeDir(dir.clone()));
             }
         }
+        for dir in dirs.iter().filter(|dir| dirs::is_in_use(dir)) {
+            if !dirs::is_made(dir)? {
+                self.steps.push(Step::HandOver(dir.clone()));
+            }
+        }
         if founds && is_new {
             self.steps.push(Step::Found(dirs[0].clone()));
         }

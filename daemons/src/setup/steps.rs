@@ -25,6 +25,7 @@ pub enum Step {
     /// Lets the daemons' user read the configuration.
     OpenConfig(PathBuf),
     MakeDir(PathBuf),
+    HandOver(PathBuf),
     /// Creates the cluster in the master's directory.
     Found(PathBuf),
     /// Starts a daemon with its token.
@@ -68,6 +69,7 @@ impl fmt::Display for Step {
         match self {
             Step::Configure(it) => write!(f, "write to {DEFAULT_FILE}: {}", it.changes.join(", ")),
             Step::MakeDir(dir) => write!(f, "create the directory {}", dir.display()),
+            Step::HandOver(dir) => write!(f, "give {} to the user mooseng", dir.display()),
             Step::Found(dir) => write!(f, "create a new cluster in {}", dir.display()),
             Step::Join(role) => write!(f, "start {} and join the cluster", systemd::unit_of(*role)),
             Step::Start(role) => write!(f, "start {}", systemd::unit_of(*role)),
@@ -140,6 +142,7 @@ impl Step {
             Step::Configure(settings) => configure(settings),
             Step::OpenConfig(path) => open_to_all(path).map_err(|error| Fail::at(path, error)),
             Step::MakeDir(dir) => dirs::make(dir),
+            Step::HandOver(dir) => dirs::hand_over(dir),
             Step::Found(dir) => {
                 let config = Settings::load()?.config()?;
                 let cluster = config.cluster_id()?.unwrap_or_else(seam::rng::random_uuid);

@@ -31,7 +31,7 @@ impl Client {
         Some(format!(
             "this machine cannot reach any of the {} chunkservers that it tried (s{} is at \
              {addresses}), so reads and writes will fail: open the way to them, or give them an \
-             address in this network with --advertise",
+             address in this network with `mooseng setup --advertise`",
             servers.len(),
             first.server
         ))

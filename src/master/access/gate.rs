@@ -299,7 +299,7 @@ pub(crate) async fn joining(shared: &Shared, peer: &Peer) -> Result<(), Refusal>
         Standing::Anyone if authority::gate(shared, view)?.is_none() => Ok(()),
         Standing::Master(_) => still_master(shared, peer),
         _ => {
-            Err(denied("only an admitted master may join: use the token of `mooseng token master`"))
+            Err(denied("only an admitted master may join: use the token of `mooseng invite master` or `mooseng token master`"))
         }
     })
     .await

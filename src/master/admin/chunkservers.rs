@@ -63,7 +63,7 @@ fn in_use(shared: &Shared, server: ServerId) -> String {
     if shared.leader_state().beats.alive(server, &shared.limits) {
         return format!(
             "chunkserver {server} is alive: `mooseng chunkserver drain {server}`, stop it when it \
-             is empty, and remove it {dead} s later"
+             is empty, and remove it {dead} s later; `mooseng setup --leave` on its host does all that"
         );
     }
     format!("chunkserver {server} may come back: it can be removed after {dead} s of silence")

@@ -52,6 +52,10 @@ pub(crate) fn depart(
     request: pb::DepartRequest,
 ) -> Result<Outgoing, Refusal> {
     must_lead(shared)?;
+    if shared.raft.is_unheard_for(shared.limits.server_suspect) {
+        // Other daemons have taken the quorum away, so no flush can succeed.
+        return Err(Refusal::new(RefusalCode::NotLeader, ""));
+    }
     if shared.leader_state().term != shared.raft.term() {
         return Err(Refusal::new(RefusalCode::Busy, "the leader does not know its mounts yet"));
     }

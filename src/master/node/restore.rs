@@ -51,7 +51,7 @@ pub enum RestoreError {
     OtherCluster(Uuid, Uuid),
     /// The cluster has not lost all its masters.
     #[error(
-        "the master at {0} still answers: if it has the cluster's state, `mooseng-master --alone` loses less; \
+        "the master at {0} still answers: if it has the cluster's state, `mooseng setup --alone` or `mooseng-master --alone` loses less; \
          otherwise stop it"
     )]
     MasterAnswers(String),

@@ -152,8 +152,8 @@ pub enum IdentityError {
     },
     /// A new master has the address of a member, and was not started with `--join`.
     #[error(
-        "{why}, and {dir} is not its data directory: mount its disk; if that is lost, start once \
-         with --join TOKEN"
+        "{why}, and {dir} is not its data directory: mount its disk; if that is lost, remove that \
+         master and run `mooseng setup` with a new invitation, or start once with --join TOKEN"
     )]
     AddressTaken {
         /// The directory.

@@ -25,15 +25,20 @@ pub async fn make_room_and_record(archive: &Archive, options: Options) -> Result
     let mut freed_bytes = 0;
     if is_full(&recorded) {
         freed_bytes += delete_unused(archive, &intended, Unfinished::Stays).await?;
-        // The manifests that were just deleted count as lost until the pruning is recorded.
-        attempt.drops_damaged = true;
         recorded = record(&archive.reopen().await?, attempt).await;
     }
     if is_full(&recorded) && options.drops_unfinished && has_unfinished {
         let archive = archive.reopen().await?;
         // Only a dry plan leaves out an unfinished copy that the newest manifest still has.
-        let without = plan(&archive, Options { is_dry: true, ..attempt }).await?;
+        let without = plan(&archive, Options { is_dry: true, ..options }).await?;
         freed_bytes += delete_unused(&archive, &without, Unfinished::Goes).await?;
+        recorded = record(&archive.reopen().await?, attempt).await;
+    }
+    // Each manifest frees only a block, and counts as lost until the pruning is recorded.
+    let is_last_resort = options.drops_unfinished || !has_unfinished;
+    if is_full(&recorded) && is_last_resort {
+        delete_all(archive, outdated_manifests(archive, &intended)).await?;
+        attempt.drops_damaged = true;
         recorded = record(&archive.reopen().await?, attempt).await;
     }
 
@@ -43,24 +48,24 @@ pub async fn make_room_and_record(archive: &Archive, options: Options) -> Result
             recorded.plan.report.dropped = intended.report.dropped;
             Ok(recorded)
         }
-        Err(full @ Error::Full(_)) => Err(still_full(&full, &intended, has_unfinished, options)),
+        Err(full @ Error::Full(_)) => Err(still_full(&full, &intended, is_last_resort)),
         Err(error) => Err(error),
     }
 }
 
-fn still_full(full: &Error, plan: &Plan, has_unfinished: bool, options: Options) -> Error {
-    let mut text = format!("{full}: a few KiB are enough");
-    if has_unfinished && !options.drops_unfinished {
-        text += ", or stop all senders and add --drop-unfinished";
-    }
-    if !plan.report.dropped.is_empty() {
-        let numbers = Vec::from_iter(plan.report.dropped.iter().map(|it| it.number.to_string()));
-        text += &format!(
-            ". The copies {} are deleted, but look damaged until you repeat the command with --drop-damaged",
-            numbers.join(", ")
-        );
-    }
-    Error::Refused(text)
+fn still_full(full: &Error, plan: &Plan, was_last_resort: bool) -> Error {
+    let remedy = match was_last_resort {
+        true => "then repeat the command with --drop-damaged",
+        false => "or stop all senders and add --drop-unfinished",
+    };
+    let numbers = Vec::from_iter(plan.report.dropped.iter().map(|it| it.number.to_string()));
+    let deleted = match numbers.is_empty() {
+        true => String::new(),
+        false => {
+            format!(". The copies {} are deleted, and look damaged until then", numbers.join(", "))
+        }
+    };
+    Error::Refused(format!("{full} (a few KiB are enough), {remedy}{deleted}"))
 }
 
 /// What becomes of the packs of a sender that could not be fenced.
@@ -70,15 +75,13 @@ enum Unfinished {
     Goes,
 }
 
-/// Deletes the manifests and packs that no kept copy needs, and returns the bytes of the packs.
+/// Deletes the packs that no kept copy needs, and returns their bytes.
 async fn delete_unused(
     archive: &Archive,
     plan: &Plan,
     unfinished: Unfinished,
 ) -> Result<u64, Error> {
     mark!("packs deleted before their pruning is recorded");
-    delete_all(archive, outdated_manifests(archive, plan)).await?;
-
     let (_, mut unused) = free::split_by_use(archive, &plan.live);
     let senders = archive.listed_packs.iter().filter(|(name, _)| name.manifest > archive.newest);
     unused.extend(senders.filter(|_| unfinished == Unfinished::Goes));

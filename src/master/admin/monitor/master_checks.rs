@@ -61,7 +61,7 @@ pub(super) fn master_corrupt(status: &StatusReply, _: &Limits) -> Vec<Found> {
 pub(super) fn masters_disagree(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let remedy = "nothing is replaced until a majority agrees: start the missing masters, or add \
                   one; if all differ, copy their directories, and go on with the one that you trust \
-                  by `mooseng-master --alone`";
+                  by `mooseng setup --alone` or `mooseng-master --alone`";
     of_masters(status, |master| {
         let what = finding(master, TablesState::Disputed)?;
         Some((format!("has no majority for its state: {what}"), remedy.to_owned()))
