@@ -159,6 +159,10 @@ impl Run {
             wanted.survivor = recovery::own_key()?;
         }
 
+        if wanted.args.restore.is_some() && !wanted.args.dry_run && !wanted.moves_masters() {
+            wanted.move_masters_to(recovery::own_address(&self.cluster).await?);
+        }
+
         let plan = Plan::make(&wanted).await?;
         self.take(&wanted, &plan.steps).await?;
         if wanted.args.dry_run { Ok(self.report) } else { self.report.gather(&wanted, &plan).await }

@@ -161,7 +161,7 @@ impl Plan {
             self.steps.push(Step::Join(role));
         } else if is_outdated && systemd::has_process(&unit) {
             self.steps.push(Step::Restart(role));
-        } else if !systemd::is_active(&unit) {
+        } else if !systemd::is_active(&unit) && !wanted.is_restoring(role) {
             self.steps.push(Step::Start(role));
         } else if role == NodeRole::Chunkserver {
             self.steps.extend(unused.into_iter().map(Step::AddDisk));

@@ -7,7 +7,9 @@ use super::steps::Step;
 use super::wanted::Wanted;
 use super::{choices, dirs, systemd};
 use crate::cli::restore::{RestoreOptions, S3_WARNING, VettedBackup};
+use mooseng_admin::Locator;
 use mooseng_core::pb::{Credential, NodeRole};
+use mooseng_core::seam;
 use mooseng_core::trust::hex;
 use mooseng_process::config::Config;
 use mooseng_process::credentials;
@@ -52,6 +54,26 @@ pub fn own_key() -> Result<Option<String>, Fail> {
     Ok(own_credential(&Settings::load()?.config()?).map(|own| hex(&own.key())))
 }
 
+/// The address of a restored master. This machine's chunkserver and mounts know only those of the lost
+/// masters.
+pub async fn own_address(cluster: &Locator) -> Result<String, Fail> {
+    let until = seam::now() + systemd::PATIENCE;
+    loop {
+        let status = cluster.connect()?.status().await;
+        let own = own_credential(&Settings::load()?.config()?).unwrap_or_default();
+        let node = own.roster().masters.iter().find(|it| it.key == own.key()).map(|it| it.node);
+        let mut led = status.iter().filter(|status| status.leader != 0).flat_map(|it| &it.masters);
+        if let Some(master) = led.find(|it| node.is_none_or(|node| node == it.node)) {
+            return Ok(master.address.clone());
+        }
+        if seam::now() > until {
+            status?;
+            return Err(Fail::new("the master does not lead: see `journalctl -u mooseng-master`"));
+        }
+        tokio::time::sleep(systemd::PAUSE * 5).await;
+    }
+}
+
 async fn plan_restore(wanted: &Wanted, file: &Path) -> Result<Vec<Step>, Fail> {
     let mut settings = Settings::load()?;
     choices::apply(wanted, &mut settings)?;
@@ -67,7 +89,8 @@ async fn plan_restore(wanted: &Wanted, file: &Path) -> Result<Vec<Step>, Fail> {
     };
     let backup = VettedBackup::open(&config, file, &options).await?;
     if std::fs::read_to_string(dir.join(ORIGIN_FILE)).is_ok_and(|it| it == backup.identity()) {
-        return Ok(Vec::new());
+        let is_running = systemd::is_active(&systemd::unit_of(NodeRole::Master));
+        return Ok(Vec::from_iter((!is_running).then_some(Step::Start(NodeRole::Master))));
     }
     if dirs::is_in_use(&dir) {
         let why = "the directory has a master's data: if that master is to stay, leave out --restore; \
@@ -86,6 +109,7 @@ async fn plan_restore(wanted: &Wanted, file: &Path) -> Result<Vec<Step>, Fail> {
         steps.push(Step::MakeDir(dir.clone()));
     }
     steps.push(Step::Restore(Box::new(Restore { backup, dir })));
+    steps.push(Step::Start(NodeRole::Master));
     Ok(steps)
 }
 

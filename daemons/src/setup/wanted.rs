@@ -187,6 +187,11 @@ impl Wanted {
         self.has_typed_masters && self.is_about_all_roles()
     }
 
+    /// Acts as if `--masters` had named this address.
+    pub fn move_masters_to(&mut self, address: String) {
+        (self.masters, self.has_typed_masters) = (vec![address], true);
+    }
+
     /// A master's first address may be in a network that this machine lacks.
     pub async fn find_way_to_masters(&mut self) {
         let invitations = self.tokens.iter().flat_map(|token| &token.invitation);
