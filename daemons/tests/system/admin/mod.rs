@@ -6,6 +6,7 @@ mod containers;
 mod copies;
 mod copies_in_buckets;
 mod copies_on_bad_days;
+mod day_two;
 mod faults;
 mod moves;
 mod past;

@@ -47,3 +47,27 @@ pub(super) fn concerns_only_itself(party: &pb::PartyRow, call: &Call) -> bool {
     };
     party.role() == NodeRole::Chunkserver && party.invited && party.node == server && server > 0
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invited_chunkserver_may_retire_only_itself() {
+        let role = NodeRole::Chunkserver.into();
+        let party = pb::PartyRow { role, node: 3, invited: true, ..Default::default() };
+        let drain = |server, force| {
+            Call::DrainServer(pb::DrainServerRequest { server, force, cancel: false })
+        };
+        assert!(concerns_only_itself(&party, &drain(3, false)));
+        assert!(!concerns_only_itself(&party, &drain(4, false)));
+        assert!(!concerns_only_itself(&party, &drain(3, true)));
+        assert!(!concerns_only_itself(
+            &pb::PartyRow { invited: false, ..party.clone() },
+            &drain(3, false)
+        ));
+
+        let master = pb::PartyRow { role: NodeRole::Master.into(), ..party };
+        assert!(!concerns_only_itself(&master, &drain(3, false)));
+    }
+}
