@@ -58,6 +58,7 @@ of_calls!(
     Servers,
     Inspect,
     CopyTables,
+    Depart,
     Register,
     Heartbeat,
     Report,

@@ -289,6 +289,7 @@ fn calls_of_daemons(trial: &mut Trial) {
             ..Default::default()
         },
     );
+    trial.only::<calls::Depart>(&["master", "chunkserver"], Default::default());
     let known = [&MOUNTS[..], master, server].concat();
     trial.only::<calls::Leader>(&known, Default::default());
     trial.only::<calls::Vouch>(
