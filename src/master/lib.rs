@@ -168,6 +168,8 @@ pub(crate) struct Shared {
     latencies: Latencies,
     backups: admin::Backups,
     taking: jobs::snapshots::Taking,
+    /// Held while the leader waits for mounts to flush, because a session knows one flush at a time.
+    flushing: tokio::sync::Mutex<()>,
     volume_work: jobs::volumes::Work,
     /// Held while a change of the roster is under way.
     roster_turn: tokio::sync::Mutex<()>,
@@ -326,6 +328,7 @@ impl Shared {
             latencies: Latencies::default(),
             backups: Default::default(),
             taking: Default::default(),
+            flushing: Default::default(),
             volume_work: Default::default(),
             roster_turn: Default::default(),
         }))

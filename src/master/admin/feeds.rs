@@ -4,7 +4,8 @@ use super::volumes::{WAIT_MAX, text};
 use crate::Shared;
 use crate::admin::failure::Failure;
 use crate::admin::{files, linearizable_view, vet_rules};
-use crate::jobs::{feeds, snapshots};
+use crate::jobs::feeds;
+use crate::mounts::flushes::flush_mounts;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::{InodeId, ROOT};
 use mooseng_core::pb::{self, FeedReply, feed_cmd, feed_request::Kind};
@@ -72,7 +73,7 @@ async fn switch(shared: &Shared, volume: u64, bytes_max: u64) -> Result<(), Fail
     // In a small cluster the feed then records at once.
     feeds::step(shared).await?;
     // Each mount learns of the feed, so that it tells of the next file that is closed.
-    snapshots::flush_mounts(shared, volume).await?;
+    flush_mounts(shared, volume).await?;
     Ok(())
 }
 

@@ -3,7 +3,8 @@
 use super::failure::Failure;
 use super::{files, vet_rules};
 use crate::Shared;
-use crate::jobs::{snapshots, usage};
+use crate::jobs::usage;
+use crate::mounts::flushes::flush_mounts;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, usage_cmd::Kind};
@@ -42,7 +43,7 @@ pub(super) async fn carry_out(
         Errno::check(usage::commit(shared, command).await?.errno)
             .map_err(|_| Failure::not_found("the volume was removed meanwhile"))?;
         // Each mount that may write gets its part before the call returns.
-        snapshots::flush_mounts(shared, volume).await?;
+        flush_mounts(shared, volume).await?;
     }
     if request.bytes.or(request.inodes).is_some() || request.owner.is_some() {
         let limit = async |bytes, inodes, lenient| {
@@ -63,7 +64,7 @@ pub(super) async fn carry_out(
         limit(request.bytes, request.inodes, true).await?;
         // Each mount learns of the quota, and commits what it has answered early without an
         // allowance (invariant Q3).
-        snapshots::flush_mounts(shared, volume).await?;
+        flush_mounts(shared, volume).await?;
         limit(None, None, false).await?;
         if request.owner.is_some() {
             // In a small cluster the reply then has the whole use.

@@ -5,6 +5,7 @@ use super::{files, span, vet_rules};
 use crate::Shared;
 use crate::jobs::{copies, snapshots, volumes};
 use crate::leadership::is_restoring;
+use crate::mounts::flushes::flush_mounts;
 use crate::mounts::space;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
@@ -46,7 +47,7 @@ pub(super) async fn carry_out(
     let Some(kind) = request.command.and_then(|command| command.kind) else {
         let mut reply = list()?;
         if request.flushes {
-            reply.silent = snapshots::flush_mounts(shared, volume).await?;
+            reply.silent = flush_mounts(shared, volume).await?;
         }
         if let Some(after) = request.settings_after {
             let view = shared.raft.view();

@@ -3,26 +3,22 @@
 
 use crate::Shared;
 use crate::leadership::{is_restoring, refusal};
-use crate::mounts::{own_session, sessions, space};
+use crate::mounts::flushes::flush_mounts;
+use crate::mounts::space;
 use mooseng_core::errno::Errno;
 use mooseng_core::guard;
-use mooseng_core::ids::SessionId;
 use mooseng_core::pb::{self, Period, snapshot_cmd::Kind};
 use mooseng_core::posix::SET_BACK_NS;
 use mooseng_core::seam::{self, Mono, Mutex};
-use mooseng_namespace::Covers;
 use mooseng_namespace::snapshots_of;
-use mooseng_namespace::tables::{Purging, Schedules, Sessions};
-use mooseng_tables::{Read, TableError};
-use mooseng_wire::{Refusal, RefusalCode};
+use mooseng_namespace::tables::{Purging, Schedules};
+use mooseng_tables::Read;
+use mooseng_wire::Refusal;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use time::UtcDateTime;
 
-/// How long a snapshot waits for the mounts, and how often it looks meanwhile.
-const FLUSH_DEADLINE: Duration = Duration::from_secs(5);
-const FLUSH_CHECKED_EVERY: Duration = Duration::from_millis(2);
 /// How often the leader compares the snapshots with their schedules.
 const SCHEDULED_EVERY: Duration = Duration::from_secs(10);
 /// For how long one round purges.
@@ -31,8 +27,6 @@ pub(super) const PURGE_TIME: Duration = Duration::from_millis(200);
 /// What the leader's work on snapshots shares.
 #[derive(Default)]
 pub(crate) struct Taking {
-    /// Held while a snapshot waits for the mounts, because a session knows one flush at a time.
-    flushing: tokio::sync::Mutex<()>,
     /// When the schedules are due again; never while a task follows them.
     due: Mutex<Mono>,
 }
@@ -60,66 +54,6 @@ pub(crate) async fn take(
 ) -> Result<(Result<u64, Errno>, Vec<String>), Refusal> {
     let silent = flush_mounts(shared, volume).await?;
     Ok((commit(shared, volume, Kind::Take(new)).await?, silent))
-}
-
-/// Has the mounts that may change the volume commit their changes. Returns the hosts of those that
-/// have not in time.
-pub(crate) async fn flush_mounts(shared: &Shared, volume: u64) -> Result<Vec<String>, Refusal> {
-    flush_sessions(shared, writers(shared, volume).map_err(shared.stops())?).await
-}
-
-/// [`flush_mounts`] for these sessions, each with its host.
-pub(crate) async fn flush_sessions(
-    shared: &Shared,
-    mut waiting: Vec<(SessionId, String)>,
-) -> Result<Vec<String>, Refusal> {
-    let _alone = shared.taking.flushing.lock().await;
-    let term = shared.raft.term();
-    let number = seam::rng::random_u64() | 1;
-    // A session may have ended during another flush.
-    waiting.retain(|(session, _)| sessions::is_live(shared, *session).unwrap_or(true));
-    waiting.iter().for_each(|(session, _)| shared.watches.ask_flush(*session, number));
-    let until = seam::now() + FLUSH_DEADLINE;
-    while !waiting.is_empty() && seam::now() < until && shared.raft.term() == term {
-        tokio::time::sleep(FLUSH_CHECKED_EVERY).await;
-        // An only master that has restarted keeps its term, and drops the requests at its first
-        // entry.
-        for (session, _) in waiting.iter().filter(|it| shared.watches.has_lost_flush(it.0, number))
-        {
-            let row = shared.raft.view().get::<Sessions>(session).map_err(shared.stops())?;
-            if guard!(DROPPED_FLUSH_COUNTS, row.is_some_and(|row| !row.ended)) {
-                shared.watches.ask_flush(*session, number);
-            }
-        }
-        waiting.retain(|(session, _)| shared.watches.flush(*session) != 0);
-    }
-    waiting.iter().for_each(|(session, _)| shared.watches.ask_flush(*session, 0));
-    if shared.raft.term() != term {
-        return Err(Refusal::new(RefusalCode::Busy, "the leader has changed"));
-    }
-    Ok(waiting.into_iter().map(|(_, host)| host).collect())
-}
-
-/// The sessions that may change the volume or one inside it, with their hosts.
-pub(crate) fn writers(
-    shared: &Shared,
-    volume: u64,
-) -> Result<Vec<(SessionId, String)>, TableError> {
-    let view = shared.raft.view();
-    let whole = pb::Grant { volume, ..Default::default() };
-    let mut found = Vec::new();
-    for row in view.range::<Sessions>(&SessionId(0), None) {
-        let (id, session) = row?;
-        let grant = session.grant.unwrap_or_default();
-        let writes = guard!(SNAPSHOT_WAITS_FOR_NO_MOUNT, !session.ended && !grant.read_only);
-        if writes
-            && !own_session::is_own(&session)
-            && (grant.covers(&view, volume)? || whole.covers(&view, grant.volume)?)
-        {
-            found.push((id, session.host));
-        }
-    }
-    Ok(found)
 }
 
 pub(super) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {

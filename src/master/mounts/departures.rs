@@ -4,9 +4,9 @@
 //! The leader does not ask whether the cluster needs this daemon. Any number of others may be stopping
 //! at the same moment.
 
+use super::flushes::{flush_sessions, writers};
 use super::watch;
 use crate::Shared;
-use crate::jobs::snapshots::{flush_sessions, writers};
 use crate::leadership::must_lead;
 use mooseng_core::ids::SessionId;
 use mooseng_core::seam::{self, Mono};
