@@ -249,23 +249,9 @@ impl Cluster {
             master.note_power_on();
         }
 
-        tokio::join!(biased; self.power.obey(&context.name, || master.departure()), Cluster::trace_role(context, &raft));
+        let stopping = self.power.obey(&context.name, || master.departure());
+        tokio::join!(biased; stopping, super::roles::trace_changes(context, &raft));
         Ok(())
-    }
-
-    /// Writes each change of a master's role into the timeline.
-    async fn trace_role(context: &NodeContext, raft: &RaftNode) {
-        let mut before = (raft.term(), false);
-        loop {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            let now = (raft.term(), raft.is_leader());
-            if now != before {
-                let role = if now.1 { "leads" } else { "follows" };
-                let text = format!("{role} in {}, applied {}", now.0, raft.applied());
-                trace::say(trace::Kind::Role, &context.name, &text);
-                before = now;
-            }
-        }
     }
 
     /// Makes the masters serve gRPC from their next start on.

@@ -9,6 +9,7 @@ pub mod power;
 pub mod raft_only;
 pub mod regional;
 pub mod roaming;
+mod roles;
 pub mod rows;
 pub mod servers;
 pub mod survivors;

@@ -5,7 +5,6 @@ use super::{CLUSTER, MASTER_PORT, master_addresses, master_ip};
 use crate::disk::SimDisk;
 use crate::failure::{Oracle, stuck};
 use crate::oracles::{Appliers, Applies};
-use crate::trace;
 use crate::world::{NodeContext, NodeSpec, Role, World};
 use mooseng_core::ids::{NodeId, Uuid};
 use mooseng_core::pb;
@@ -145,7 +144,8 @@ impl Masters {
         let _server = server.await.map_err(|error| error.to_string())?;
         self.running.lock().insert(context.name.clone(), raft.clone());
         context.say(&format!("runs as master {node}"));
-        watch(context, &raft).await
+        super::roles::trace_changes(context, &raft).await;
+        Ok(())
     }
 }
 
@@ -191,21 +191,6 @@ struct Config {
     /// How many masters there are.
     count: u32,
     limits: Arc<mooseng_core::limits::Limits>,
-}
-
-/// Writes the node's changes of role and term into the timeline, until its process ends.
-async fn watch(context: &NodeContext, raft: &RaftNode) -> Result<(), String> {
-    let mut before = (raft.term(), false);
-    loop {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        let now = (raft.term(), raft.is_leader());
-        if now != before {
-            let role = if now.1 { "leads" } else { "follows" };
-            let text = format!("{role} in {}, applied {}", now.0, raft.applied());
-            trace::say(trace::Kind::Role, &context.name, &text);
-            before = now;
-        }
-    }
 }
 
 /// Asks the other masters for a number until they answer.
