@@ -117,11 +117,16 @@ impl SystemCall {
             | SYS_execve | SYS_readlinkat | SYS_mkdirat | SYS_mknodat | SYS_symlinkat
             | SYS_linkat | SYS_unlinkat | SYS_fchmodat | SYS_fchownat | SYS_utimensat
             | SYS_getxattr | SYS_lgetxattr | SYS_listxattr | SYS_llistxattr | SYS_mount => &[],
+            SYS_truncate | SYS_statfs | SYS_chroot | SYS_execveat | SYS_umount2 => &[],
+            SYS_setxattr | SYS_lsetxattr | SYS_removexattr | SYS_lremovexattr => &[],
+            SYS_inotify_add_watch | SYS_name_to_handle_at | SYS_bind | SYS_connect => &[],
             #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
             SYS_newfstatat => &[],
             #[cfg(target_arch = "x86_64")]
             SYS_open | SYS_stat | SYS_lstat | SYS_access | SYS_readlink | SYS_mkdir | SYS_rmdir
             | SYS_link | SYS_unlink | SYS_chmod | SYS_chown => &[],
+            #[cfg(target_arch = "x86_64")]
+            SYS_creat | SYS_mknod | SYS_symlink | SYS_lchown | SYS_utime | SYS_utimes => &[],
             _ => return None,
         };
         let paths = paths.iter().map(|arg| self.path(*arg)).collect::<Option<Vec<_>>>()?;
