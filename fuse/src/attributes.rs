@@ -3,6 +3,7 @@
 use crate::answering::Outcome;
 use crate::convert::errno;
 use crate::filesystem::MooseFilesystem;
+use crate::service_manager::old_root_attributes;
 use crate::shared::attr;
 use crate::system_call::SystemCall;
 use fuser::*;
@@ -33,7 +34,16 @@ impl MooseFilesystem {
             return send(reply, self.shared.root.shown(outcome));
         }
         self.spawn_for(call, (reply, send), move |shared| async move {
-            shared.root.shown(shared.frontend.getattr(call).await)
+            let present = shared.frontend.getattr(call);
+            if call.ino != shared.root.0 {
+                return shared.root.shown(present.await);
+            }
+
+            shared.root.shown(tokio::select! {
+                biased;
+                found = present => found.inspect(|found| shared.last_root.note(found.attr)),
+                old = old_root_attributes(&shared, call) => Ok(old),
+            })
         });
     }
 

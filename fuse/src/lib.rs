@@ -24,6 +24,7 @@ mod mount;
 mod notifier;
 mod options;
 mod point;
+mod service_manager;
 mod shared;
 mod syncing;
 mod system_call;

@@ -251,6 +251,7 @@ pub(crate) fn shared(
     Arc::new(Shared {
         gate: crate::gate::Gate::new(threads(config)),
         root: crate::convert::Root(client.root()),
+        last_root: crate::service_manager::LastRoot::new(client.known_attr(client.root())),
         about: about(&client, config, dir),
         frontend: Frontend::new(client.clone(), config.ttl, notifier.clone()),
         locks,

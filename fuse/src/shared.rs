@@ -25,6 +25,7 @@ pub(crate) struct Shared {
     pub(crate) client: Arc<Client>,
     pub(crate) frontend: Frontend,
     pub(crate) root: Root,
+    pub(crate) last_root: crate::service_manager::LastRoot,
     /// What the kernel granted at INIT.
     pub(crate) granted: OnceLock<Granted>,
     /// JSON for [`crate::MOUNT`].
