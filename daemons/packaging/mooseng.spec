@@ -25,7 +25,7 @@ cp %{tree}/usr/share/mooseng/mooseng.toml %{buildroot}/etc/mooseng
 systemd-sysusers mooseng.conf
 if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
 if [ "$1" != 1 ]; then
-    findmnt --types fuse.mooseng --list --noheadings --output MAJ:MIN,FSROOT,TARGET | awk '$2 == "/" && !seen[$1]++' |
+    LC_ALL=C.UTF-8 findmnt --types fuse.mooseng --list --noheadings --output MAJ:MIN,FSROOT,TARGET | awk '$2 == "/" && !seen[$1]++' |
         while read -r _ _ dir; do mooseng-mount --upgrade "$dir" || true; done
 fi
 
