@@ -51,7 +51,7 @@ pub fn unmount(dir: &Path, Manner { lazy, force }: Manner) -> Result<PathBuf, Fa
     let rest = rest.or_else(|e| if force && is_gone() { Ok(None) } else { Err(e) });
     let rest = rest.map_err(|e| {
         if busy(&e) {
-            failed(&"busy: a process has a file open or its working directory there (--lazy detaches the mount)")
+            failed(&"busy: a process has a file open or its working directory there (`umount --lazy` detaches the mount)")
         } else {
             failed(&e)
         }

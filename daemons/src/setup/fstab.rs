@@ -63,16 +63,30 @@ pub fn read() -> Result<String, Fail> {
     }
 }
 
+/// The first two fields of each line.
+fn sources_and_points(fstab: &str) -> impl Iterator<Item = (&str, &str)> {
+    fstab.lines().filter_map(|line| {
+        let mut fields = line.split_ascii_whitespace();
+        Some((fields.next().filter(|it| !it.starts_with('#'))?, fields.next()?))
+    })
+}
+
+/// What `fstab` mounts on the directory, as it is written there.
+pub fn source_at<'a>(fstab: &'a str, dir: &Path) -> Option<&'a str> {
+    sources_and_points(fstab).find_map(|(source, point)| (path(point) == dir).then_some(source))
+}
+
+/// Whether another line than this one uses its credential.
+pub fn shares_credential(fstab: &str, line: &Line) -> bool {
+    sources_and_points(fstab)
+        .any(|(source, point)| path(source) == line.credential && path(point) != line.dir)
+}
+
 /// The line that `fstab` lacks for this mount. A line with other options is good enough. Fails if a
 /// line mounts something else on the directory.
 pub fn missing_line(fstab: &str, credential: &Path, dir: &Path) -> Result<Option<String>, Fail> {
     let [source, point] = [credential, dir].map(field);
-    let present = fstab.lines().find_map(|line| {
-        let mut fields = line.split_ascii_whitespace();
-        let source = fields.next().filter(|it| !it.starts_with('#'))?;
-        (Path::new(fields.next()?) == Path::new(&point)).then_some(source)
-    });
-    match present {
+    match source_at(fstab, dir) {
         None => Ok(Some(format!("{source} {point} mooseng {OPTIONS} 0 0"))),
         Some(present) if present == source => Ok(None),
         Some(other) => Err(Fail::usage(format!(
@@ -99,6 +113,13 @@ mod tests {
         assert!(missing("#/c /mnt/a mooseng\n/c /mnt/ab mooseng\n").unwrap().is_some());
         assert!(missing("  /c\t/mnt/a/ mooseng ro").unwrap().is_none());
         assert!(missing("server:/x /mnt/a nfs").is_err());
+    }
+
+    #[test]
+    fn a_line_that_setup_does_not_manage_shares_the_credential() {
+        let line = Line { credential: "/c".into(), dir: "/mnt/a".into() };
+        assert!(!shares_credential("/c /mnt/a mooseng nofail\n#/c /mnt/b mooseng noauto", &line));
+        assert!(shares_credential("/c /mnt/a mooseng nofail\n/c /mnt/b mooseng noauto", &line));
     }
 
     proptest::proptest! {

@@ -12,6 +12,7 @@ use mooseng_admin::status::{Server, Status};
 use mooseng_admin::{Locator, Masters};
 use mooseng_core::pb::{Credential, NodeRole};
 use mooseng_core::seam;
+use mooseng_fuse::mountinfo;
 use mooseng_process::config::Config;
 use mooseng_process::credentials;
 use mooseng_process::fail::Fail;
@@ -28,10 +29,10 @@ pub async fn plan(wanted: &Wanted, cluster: &Locator) -> Result<Vec<Step>, Fail>
     let named = wanted.args.leave.as_deref().unwrap_or_default();
     let leaves = |role| named.contains(&role) || (named.is_empty() && wanted.args.mount.is_none());
 
+    let has_mounts = leaves(Role::Mount) || wanted.args.mount.is_some();
+    let mounts = if has_mounts { mounts_to_remove(wanted, &config)? } else { Vec::new() };
+
     let mut steps = Vec::new();
-    if leaves(Role::Mount) || wanted.args.mount.is_some() {
-        steps.extend(mounts_to_remove(wanted, &config)?.into_iter().map(Step::RemoveMount));
-    }
     // The master comes last, because it may be this machine's way to the others.
     for (role, daemon) in
         [(Role::Chunkserver, NodeRole::Chunkserver), (Role::Master, NodeRole::Master)]
@@ -40,6 +41,11 @@ pub async fn plan(wanted: &Wanted, cluster: &Locator) -> Result<Vec<Step>, Fail>
             steps.extend(plan_daemon(daemon, &config, cluster).await?);
         }
     }
+
+    // The masters may refuse the drain, and then this machine keeps its mounts.
+    let drain = steps.iter().position(|step| matches!(step, Step::Drain(_)));
+    let at = drain.map_or(0, |drain| drain + 1);
+    steps.splice(at..at, mounts.into_iter().map(Step::RemoveMount));
     Ok(steps)
 }
 
@@ -48,6 +54,14 @@ fn mounts_to_remove(wanted: &Wanted, config: &Config) -> Result<Vec<fstab::Line>
     if let Some(typed) = &wanted.args.mount {
         let dir = dirs::mount_point(typed)?;
         lines.retain(|line| line.dir == dir);
+        let is_mounted = mountinfo::at(&dir).is_ok_and(|mounted| mounted.is_some());
+        if lines.is_empty() && (is_mounted || fstab::source_at(&fstab::read()?, &dir).is_some()) {
+            return Err(Fail::usage(format!(
+                "setup does not manage the mount at {}: unmount it, and remove its line from {}",
+                dir.display(),
+                fstab::FILE
+            )));
+        }
         return Ok(lines);
     }
 
@@ -91,7 +105,7 @@ async fn plan_daemon(
             data.extend(Vec::from_iter(
                 added.filter(|it| !data.contains(it) && dirs::is_in_use(it)),
             ));
-            plan_chunkserver(disks.server, &status, is_retired)
+            plan_chunkserver(disks.server, &status, is_retired)?
         }
         // The masters refuse the key of a daemon that they have removed.
         Ok(None) if is_retired => Vec::new(),
@@ -110,11 +124,12 @@ async fn plan_daemon(
     Ok(steps)
 }
 
-fn plan_chunkserver(server: u64, status: &Status, is_retired: bool) -> Vec<Step> {
+fn plan_chunkserver(server: u64, status: &Status, is_retired: bool) -> Result<Vec<Step>, Fail> {
     let role = NodeRole::Chunkserver;
     let mut steps = Vec::new();
     let is_member = status.servers.iter().any(|it| it.server == server && it.state != "removed");
     if is_member && !is_retired {
+        check_width(server, status)?;
         if !systemd::is_active(&systemd::unit_of(role)) {
             steps.push(Step::Start(role));
         }
@@ -123,7 +138,20 @@ fn plan_chunkserver(server: u64, status: &Status, is_retired: bool) -> Vec<Step>
 
     steps.push(Step::Retire(role));
     steps.extend(is_member.then_some(Step::RemoveServer(server)));
-    steps
+    Ok(steps)
+}
+
+/// The masters check this again when the drain starts, along with the room on the other servers.
+fn check_width(server: u64, status: &Status) -> Result<(), Fail> {
+    let active = || status.servers.iter().filter(|it| it.state == "active");
+    let others = active().filter(|it| it.server != server).count();
+    let needed = (status.default_layout.data + status.default_layout.parity) as usize;
+    if others < needed && active().any(|it| it.server == server) {
+        return Err(Fail::new(format!(
+            "new files need {needed} chunkservers, and without this one the cluster has {others}: add a chunkserver first"
+        )));
+    }
+    Ok(())
 }
 
 fn plan_master(own: &Credential, status: &Status) -> Result<Vec<Step>, Fail> {

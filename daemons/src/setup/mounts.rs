@@ -108,7 +108,7 @@ impl Plan {
         if bare_dir::can_be_locked(&dir) {
             self.steps.push(Step::LockBareDir(dir.clone()));
         }
-        let lacks_units = !units_of(&dir).iter().all(|unit| systemd::is_enabled(unit));
+        let lacks_units = !units_of(&dir).iter().all(|unit| systemd::is_in_force(unit));
 
         if mounted.is_none() || (!is_automatic && mooseng_fuse::is_dead(&dir)) {
             self.steps.push(Step::Mount(dir.clone()));

@@ -76,6 +76,9 @@ impl Plan {
         }
         plan.add_mounts(wanted)?;
 
+        if settings.has_changed("advertise") {
+            plan.check_advertised().await?;
+        }
         let masters = plan.preflight(wanted).await?;
         if !masters.is_empty() && plan.lacks_masters(&settings)? {
             settings.set(("cluster", "masters"), Value::from_iter(masters));
@@ -172,7 +175,7 @@ impl Plan {
         if founds && !Path::new(founding::FILE).exists() {
             self.steps.push(Step::Invite);
         }
-        if role == NodeRole::Master && !systemd::is_enabled(BACKUP_TIMER) {
+        if role == NodeRole::Master && !systemd::is_in_force(BACKUP_TIMER) {
             self.steps.push(Step::BackUp);
         }
         Ok(())
@@ -200,6 +203,15 @@ impl Plan {
             path.display(),
             hex(&own.roster().cluster)
         )))
+    }
+
+    /// A server with a mistyped address would stay alive for the masters, and stall all writes.
+    async fn check_advertised(&self) -> Result<(), Fail> {
+        let Some(hosts) = &self.config.node.advertise else { return Ok(()) };
+        for role in DAEMONS.into_iter().filter(|role| self.credential(*role).is_some()) {
+            preflight::check_advertised(hosts, role, &self.config).await?;
+        }
+        Ok(())
     }
 
     /// Checks the roles that are new, so the token of a role that has joined may have ended. Returns

@@ -6,7 +6,7 @@ use mooseng_core::limits::Limits;
 use mooseng_core::pb::{EnrolReply, JoinToken, NodeRole};
 use mooseng_core::seam;
 use mooseng_master::admin::span;
-use mooseng_process::config::{Config, address};
+use mooseng_process::config::{Config, DEFAULT_FILE, address};
 use mooseng_process::fail::Fail;
 use mooseng_wire::{Identity, Role};
 use std::net::TcpListener;
@@ -87,6 +87,26 @@ pub async fn check(
     }
     reach("chunkserver", seen.chunkservers.into_iter().map(|it| it.addresses)).await?;
     Ok(open)
+}
+
+/// Fails unless one of `hosts` is an address of this machine, or leads to an open port of the daemon, as
+/// an address behind NAT does.
+pub async fn check_advertised(hosts: &str, role: NodeRole, config: &Config) -> Result<(), Fail> {
+    let usual = match role {
+        NodeRole::Master => address::MASTER_PORT,
+        _ => address::CHUNKSERVER_PORT,
+    };
+    let port = address::port_of(&crate::nodes::listen_address(None, config, usual)?);
+    if address::advertised(hosts, 0)?.split(',').any(|it| TcpListener::bind(it).is_ok())
+        || !reachable(&address::list(&[hosts], port)?).await.is_empty()
+    {
+        return Ok(());
+    }
+
+    Err(Fail::usage(format!(
+        "--advertise {hosts}: this machine has no such address, and TCP port {port} does not answer there; correct \
+         it, or behind NAT set `advertise` in {DEFAULT_FILE} and restart the daemons"
+    )))
 }
 
 async fn ask(keeper: &Keeper, masters: &[String], ports: &[u16]) -> Result<EnrolReply, Fail> {

@@ -170,15 +170,7 @@ impl Step {
                 let [ready, keep] = mounts::units_of(dir);
                 systemd::control(&["enable", "--now", &ready, &keep]).await
             }
-            Step::AddDisk(dir) => {
-                let dirs = Settings::load()?.config()?.node.data_dirs;
-                let server = dirs::chunkserver_superblock(&dirs)?.server;
-                let added = cluster
-                    .connect()?
-                    .add_disk(server, &dir.to_string_lossy(), String::new())
-                    .await;
-                added.map(drop)
-            }
+            Step::AddDisk(dir) => add_disk(dir, cluster).await,
             Step::Stop(role) => systemd::control(&["stop", &systemd::unit_of(*role)]).await,
             Step::Restore(restore) => restore.run(),
             Step::GoAlone(lost) => go_alone(lost).await,
@@ -215,15 +207,34 @@ async fn join(wanted: &Wanted, role: NodeRole) -> Result<(), Fail> {
     systemd::start_with(role, &variables).await
 }
 
+async fn add_disk(dir: &Path, cluster: &Locator) -> Result<(), Fail> {
+    let dirs = Settings::load()?.config()?.node.data_dirs;
+    let server = dirs::chunkserver_superblock(&dirs)?.server;
+    cluster.connect()?.add_disk(server, &dir.to_string_lossy(), String::new()).await?;
+
+    // Until the chunkserver has copied its credential, it could not start with this disk alone.
+    let until = seam::now() + systemd::PATIENCE;
+    while credentials::of_daemon(&[dir.to_owned()]).is_none() {
+        if seam::now() > until {
+            let why =
+                "the disk is added, but has no credential: see `journalctl -u mooseng-chunkserver`";
+            return Err(Fail::at(dir, why));
+        }
+        tokio::time::sleep(systemd::PAUSE).await;
+    }
+    Ok(())
+}
+
 async fn go_alone(lost: &[String]) -> Result<(), Fail> {
     let role = NodeRole::Master;
     let variables = format!("SETUP_OPTIONS=--alone={}\n", lost.join(","));
-    let started = systemd::start_with(role, &variables).await;
-    if started.is_err() {
-        // The majority may be alive, and need this master.
-        _ = systemd::restart_daemon(role).await;
-    }
-    started
+    let Err(fail) = systemd::start_with(role, &variables).await else { return Ok(()) };
+    let complaint = systemd::complaint_of(&systemd::unit_of(role));
+
+    // The majority may be alive, and need this master.
+    _ = systemd::restart_daemon(role).await;
+    Err(complaint
+        .map_or(fail, |why| Fail::new(format!("the master refuses to go on alone: {why}"))))
 }
 
 async fn remove_mount(line: &Line) -> Result<(), Fail> {
@@ -238,8 +249,7 @@ async fn remove_mount(line: &Line) -> Result<(), Fail> {
     systemd::control(&["stop", &ready, &keep]).await?;
     bare_dir::unlock(&line.dir);
 
-    let is_shared = |other: &Line| other != line && other.credential == line.credential;
-    if !fstab::own_lines(&fstab::read()?).iter().any(is_shared) {
+    if !fstab::shares_credential(&fstab::read()?, line) {
         _ = std::fs::remove_file(&line.credential);
     }
     fstab::remove(line)?;

@@ -120,6 +120,11 @@ pub fn is_enabled(unit: &str) -> bool {
     property(unit, "UnitFileState") == "enabled"
 }
 
+/// Whether the unit is active, now and after a boot.
+pub fn is_in_force(unit: &str) -> bool {
+    is_enabled(unit) && is_active(unit)
+}
+
 /// Runs systemctl. The error is what it has printed.
 pub async fn control(args: &[&str]) -> Result<(), Fail> {
     let failed =
@@ -148,14 +153,19 @@ pub async fn start(unit: &str) -> Result<(), Fail> {
     control(&["start", unit]).await.map_err(|fail| failure_of(unit).unwrap_or(fail))
 }
 
-/// What the unit's program has last complained of. systemctl only says that a job has failed.
+/// Why the unit does not run. systemctl only says that a job has failed.
 pub fn failure_of(unit: &str) -> Option<Fail> {
+    let line = complaint_of(unit)?;
+    Some(Fail::new(format!("{unit} does not run: {line}; then repeat this command")))
+}
+
+/// The last line in the log of the unit's program that is more than information.
+pub fn complaint_of(unit: &str) -> Option<String> {
     output("journalctl", &["--sync"]);
     let program = if unit.starts_with('/') { "mount" } else { unit };
     let since = format!("--since=-{}s", PATIENCE.as_secs());
     let said = output("journalctl", &["-q", "-o", "cat", "-n", "20", &since, "-t", program]);
-    let line = said.lines().rfind(|line| !line.trim_start().starts_with("INFO "))?;
-    Some(Fail::new(format!("{unit} does not run: {line}; then repeat this command")))
+    said.lines().rfind(|line| !line.trim_start().starts_with("INFO ")).map(str::to_owned)
 }
 
 /// The last error that `mooseng` has printed in a unit.
