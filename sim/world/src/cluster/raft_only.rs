@@ -5,6 +5,7 @@ use super::{CLUSTER, MASTER_PORT, master_addresses, master_ip};
 use crate::disk::SimDisk;
 use crate::failure::{Oracle, stuck};
 use crate::oracles::{Appliers, Applies};
+use crate::trace;
 use crate::world::{NodeContext, NodeSpec, Role, World};
 use mooseng_core::ids::{NodeId, Uuid};
 use mooseng_core::pb;
