@@ -171,13 +171,23 @@ fn variable_names(text: &str) -> String {
 /// Removes join tokens, and the value of each setting or variable whose name suggests a secret.
 fn redact(text: &str) -> String {
     let mut redacted = String::with_capacity(text.len());
+    let is_word = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+    let mut may_continue = false;
     for line in text.split_inclusive('\n') {
-        let is_word = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+        // An editor or a terminal may have wrapped a token.
         let mut rest = line;
+        let after_word = line.trim_start().trim_start_matches(is_word);
+        let is_end_of_token = may_continue && ["", "\"", "'"].contains(&after_word.trim_end());
+        if is_end_of_token && !line.trim().is_empty() {
+            redacted.push_str(REDACTED);
+            rest = after_word;
+        }
         while let Some(at) = rest.find("mng1_") {
             redacted.extend([&rest[..at], REDACTED]);
             rest = rest[at..].trim_start_matches(is_word);
         }
+
+        may_continue = rest.len() < line.len() && ["", "\\"].contains(&rest.trim_end());
 
         let is_secret = |(at, _): &(usize, &str)| {
             let name = rest[..*at].trim_end().trim_end_matches('"').to_lowercase();
@@ -201,6 +211,12 @@ mod tests {
             let text = redact(&format!("{before}mng1_CAES-x_9{after}mng1_CAES"));
             assert!(!text.contains("CAES") && !text.contains("x_9"), "{text}");
         }
+    }
+
+    #[test]
+    fn a_wrapped_token_is_removed_too() {
+        let text = redact("token = \"mng1_CAES\n  abc\nx_9\"\nlevel = \"info\"\n");
+        assert_eq!(text, "token = \"[redacted]\n[redacted]\n[redacted]\"\nlevel = \"info\"\n");
     }
 
     #[test]

@@ -6,6 +6,7 @@ use mooseng_core::pb::ChunkDiskSuperblock;
 use mooseng_core::seam::real::RealDisk;
 use mooseng_fuse::mountinfo;
 use mooseng_process::fail::Fail;
+use rustix::fs::StatVfsMountFlags;
 use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -49,6 +50,9 @@ pub fn on_disk(typed: &Path, name: &str, may_be_on_root: bool) -> Result<PathBuf
                 mount.kind
             )));
         }
+    }
+    if rustix::fs::statvfs(&disk).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY)) {
+        return Err(refused("this disk is mounted read-only: check it, and mount it for writing"));
     }
     check_way_to(&disk)?;
 

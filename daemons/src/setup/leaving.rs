@@ -10,6 +10,7 @@ use super::wanted::{Role, Wanted};
 use super::{dirs, fstab, mounts, systemd};
 use mooseng_admin::status::{Server, Status};
 use mooseng_admin::{Locator, Masters};
+use mooseng_admission::Shelf;
 use mooseng_core::pb::{Credential, NodeRole};
 use mooseng_core::seam;
 use mooseng_fuse::mountinfo;
@@ -117,11 +118,25 @@ async fn plan_daemon(
         }
         Err(fail) => return Err(fail),
     };
+    if role == NodeRole::Master {
+        steps.extend(administrator_credentials(&own).into_iter().map(Step::DeleteCredential));
+    }
     if is_retired {
         steps.retain(|step| !matches!(step, Step::Retire(_)));
     }
     steps.extend(data.into_iter().map(Step::SetAside));
     Ok(steps)
+}
+
+/// Those of root for this master's cluster. They would let a retired machine command the cluster.
+fn administrator_credentials(master: &Credential) -> Vec<PathBuf> {
+    let files = Shelf::path().into_iter().flat_map(std::fs::read_dir).flatten().flatten();
+    let commands = |file: &PathBuf| {
+        credentials::load(file).is_ok_and(|(_, found)| {
+            found.role() == NodeRole::Tool && found.roster().cluster == master.roster().cluster
+        })
+    };
+    files.map(|file| file.path()).filter(commands).collect()
 }
 
 fn plan_chunkserver(server: u64, status: &Status, is_retired: bool) -> Result<Vec<Step>, Fail> {

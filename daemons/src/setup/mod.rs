@@ -154,7 +154,7 @@ struct Run {
 
 impl Run {
     async fn set_up(mut self, mut wanted: Wanted) -> Result<Report, Fail> {
-        self.take(&wanted, &recovery::plan(&wanted).await?).await?;
+        self.take(&wanted, &recovery::plan(&wanted, &self.cluster).await?).await?;
         if wanted.args.restore.is_some() || !wanted.args.alone.is_empty() {
             wanted.survivor = recovery::own_key()?;
         }

@@ -8,7 +8,7 @@ use super::{choices, dirs, founding, fstab, systemd};
 use bytes::Bytes;
 use mooseng_core::pb::{Credential, NodeRole};
 use mooseng_core::trust::hex;
-use mooseng_process::config::{Config, DEFAULT_FILE};
+use mooseng_process::config::{Config, DEFAULT_FILE, address};
 use mooseng_process::credentials;
 use mooseng_process::fail::Fail;
 use std::os::unix::fs::MetadataExt;
@@ -42,7 +42,7 @@ pub fn is_outdated_by(role: NodeRole, settings: &Settings) -> bool {
 }
 
 /// The configuration and its directory, if an editor or a mkdir under umask 077 has closed them.
-fn closed_config() -> impl Iterator<Item = PathBuf> {
+pub fn closed_config() -> impl Iterator<Item = PathBuf> {
     let file = Path::new(DEFAULT_FILE);
     let is_closed = |path: &&Path| {
         path.metadata().is_ok_and(|it| (it.uid(), it.gid(), it.mode() & 0o005) == (0, 0, 0))
@@ -82,21 +82,41 @@ impl Plan {
         let masters = plan.preflight(wanted).await?;
         if !masters.is_empty() && plan.lacks_masters(&settings)? {
             settings.set(("cluster", "masters"), Value::from_iter(masters));
+        } else if plan.founds_beside_other_masters() {
+            settings.set(("cluster", "masters"), Value::from_iter(["127.0.0.1"]));
         }
+
+        // A daemon would not start with a directory in its configuration that could not be made.
+        let makes_dir = |step: &Step| matches!(step, Step::MakeDir(_));
+        plan.steps.sort_by_key(|step| !makes_dir(step));
         if !settings.changes.is_empty() {
-            plan.steps.insert(0, Step::Configure(Box::new(settings)));
+            let at = plan.steps.iter().take_while(|step| makes_dir(step)).count();
+            plan.steps.insert(at, Step::Configure(Box::new(settings)));
         }
         Ok(plan)
     }
 
-    /// Whether the configured masters are the package's, or are left from a join that has failed. The
-    /// package's address is right on a machine that has a master already.
+    /// Whether the configured masters are the package's, or may be those of another cluster: of a mount,
+    /// or of a join that has failed. The package's address is right on a machine that has a master already.
     fn lacks_masters(&self, settings: &Settings) -> Result<bool, Fail> {
-        let joins = self.steps.iter().any(|step| step.new_role().is_some());
-        let has_joined = DAEMONS.into_iter().any(|role| self.credential(role).is_some())
-            || !fstab::own_lines(&fstab::read()?).is_empty();
+        let new_roles = Vec::from_iter(self.steps.iter().filter_map(Step::new_role));
+        let has_daemon = DAEMONS.into_iter().any(|role| self.credential(role).is_some());
+        // Mounts also find the masters in their credentials, so the first daemon decides.
+        let keeps_those_of_mounts = !DAEMONS.iter().any(|role| new_roles.contains(role))
+            && !fstab::own_lines(&fstab::read()?).is_empty();
         let is_packaged = !settings.is_chosen("cluster", "masters");
-        Ok(joins && (!has_joined || (is_packaged && self.credential(NodeRole::Master).is_none())))
+
+        let are_right = (has_daemon || keeps_those_of_mounts)
+            && (!is_packaged || self.credential(NodeRole::Master).is_some());
+        Ok(!new_roles.is_empty() && !are_right)
+    }
+
+    /// Whether a new cluster would begin with the masters of one that this machine has mounted or left.
+    fn founds_beside_other_masters(&self) -> bool {
+        let masters = address::masters(&self.config.cluster.masters).unwrap_or_default();
+        self.steps.iter().any(|step| matches!(step, Step::Found(_)))
+            && !masters.is_empty()
+            && !masters.iter().any(|master| preflight::is_local(master))
     }
 
     /// `None` until the cluster has admitted the daemon.

@@ -58,9 +58,14 @@ pub async fn check(
     ports: Ports,
     config: &Config,
 ) -> Result<Vec<String>, Fail> {
-    let open = reach("master", masters.iter().map(|it| vec![it.clone()]))
-        .await
-        .map_err(|fail| Fail::new(format!("{fail}, or name another master with --masters")))?;
+    // A master whose address in the token is closed may have another one, which the reply tells.
+    let mut open = reachable(masters).await;
+    open.sort_by_key(|address| masters.iter().position(|it| it == address));
+    if open.is_empty() {
+        open = reach("master", std::iter::once(masters.to_vec()))
+            .await
+            .map_err(|fail| Fail::new(format!("{fail}, or name another master with --masters")))?;
+    }
     let numbers = Vec::from_iter(ports.0.iter().map(|(port, _)| *port));
     let reply = ask(&keeper(token, masters)?, &open, &numbers).await?;
     let seen = reply.preflight.unwrap_or_default();
@@ -75,11 +80,9 @@ pub async fn check(
             closed.join(" and ")
         )));
     }
-    // Masters that have joined after the token was printed.
+    // Masters that have not answered, or have joined after the token was printed.
     let mut later = reply.roster.unwrap_or_default().masters;
-    later.retain(|it| {
-        !masters.contains(&it.address) && !it.others.iter().any(|at| open.contains(at))
-    });
+    later.retain(|it| !open.contains(&it.address) && !it.others.iter().any(|at| open.contains(at)));
     let later = later.into_iter().map(|it| [vec![it.address], it.others].concat());
     let open = reach("master", open.into_iter().map(|it| vec![it]).chain(later)).await?;
     if token.role() == NodeRole::Chunkserver {
@@ -97,7 +100,7 @@ pub async fn check_advertised(hosts: &str, role: NodeRole, config: &Config) -> R
         _ => address::CHUNKSERVER_PORT,
     };
     let port = address::port_of(&crate::nodes::listen_address(None, config, usual)?);
-    if address::advertised(hosts, 0)?.split(',').any(|it| TcpListener::bind(it).is_ok())
+    if address::advertised(hosts, 0)?.split(',').any(is_local)
         || !reachable(&address::list(&[hosts], port)?).await.is_empty()
     {
         return Ok(());
@@ -107,6 +110,11 @@ pub async fn check_advertised(hosts: &str, role: NodeRole, config: &Config) -> R
         "--advertise {hosts}: this machine has no such address, and TCP port {port} does not answer there; correct \
          it, or behind NAT set `advertise` in {DEFAULT_FILE} and restart the daemons"
     )))
+}
+
+/// Whether the host of this `host:port` is this machine.
+pub fn is_local(address: &str) -> bool {
+    address.rsplit_once(':').is_some_and(|(host, _)| TcpListener::bind(format!("{host}:0")).is_ok())
 }
 
 async fn ask(keeper: &Keeper, masters: &[String], ports: &[u16]) -> Result<EnrolReply, Fail> {

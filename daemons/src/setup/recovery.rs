@@ -1,7 +1,7 @@
 //! `mooseng setup --restore` and `--alone`. Their steps make this machine's master the only one, and come
 //! before the usual steps.
 
-use super::plan::dirs_of;
+use super::plan::{closed_config, dirs_of};
 use super::settings::Settings;
 use super::steps::Step;
 use super::wanted::Wanted;
@@ -37,12 +37,13 @@ impl Restore {
     }
 }
 
-pub async fn plan(wanted: &Wanted) -> Result<Vec<Step>, Fail> {
-    match &wanted.args.restore {
-        Some(file) => plan_restore(wanted, file).await,
-        None if wanted.args.alone.is_empty() => Ok(Vec::new()),
-        None => plan_alone(wanted),
-    }
+pub async fn plan(wanted: &Wanted, cluster: &Locator) -> Result<Vec<Step>, Fail> {
+    let steps = match &wanted.args.restore {
+        Some(file) => plan_restore(wanted, file).await?,
+        None if wanted.args.alone.is_empty() => return Ok(Vec::new()),
+        None => plan_alone(wanted, cluster).await?,
+    };
+    Ok(closed_config().map(Step::OpenConfig).chain(steps).collect())
 }
 
 fn own_credential(config: &Config) -> Option<Credential> {
@@ -102,23 +103,46 @@ async fn plan_restore(wanted: &Wanted, file: &Path) -> Result<Vec<Step>, Fail> {
     if systemd::has_process(&systemd::unit_of(NodeRole::Master)) {
         steps.push(Step::Stop(NodeRole::Master));
     }
-    if !settings.changes.is_empty() {
-        steps.push(Step::Configure(Box::new(settings)));
-    }
     if !dirs::is_made(&dir)? {
         steps.push(Step::MakeDir(dir.clone()));
+    }
+    if !settings.changes.is_empty() {
+        steps.push(Step::Configure(Box::new(settings)));
     }
     steps.push(Step::Restore(Box::new(Restore { backup, dir })));
     steps.push(Step::Start(NodeRole::Master));
     Ok(steps)
 }
 
-fn plan_alone(wanted: &Wanted) -> Result<Vec<Step>, Fail> {
+async fn plan_alone(wanted: &Wanted, cluster: &Locator) -> Result<Vec<Step>, Fail> {
     let own = own_credential(&Settings::load()?.config()?).ok_or_else(|| {
         Fail::usage(
             "--alone needs a master on this machine: run it on the one with the longest log",
         )
     })?;
     let has_others = own.roster().masters.iter().any(|master| master.key != own.key());
+    if has_others && wanted.args.dry_run {
+        foresee_refusal(&wanted.args.alone, &own, cluster).await?;
+    }
     Ok(Vec::from_iter(has_others.then(|| Step::GoAlone(wanted.args.alone.clone()))))
+}
+
+/// The master decides when it starts, which a dry run must not cause.
+async fn foresee_refusal(lost: &[String], own: &Credential, cluster: &Locator) -> Result<(), Fail> {
+    let is_known = |node: u64| own.roster().masters.iter().any(|master| master.node == node);
+    let mut nodes = lost.iter().filter_map(|name| name.strip_prefix('m')?.parse().ok());
+    if let Some(node) = nodes.find(|node| !is_known(*node)) {
+        return Err(Fail::usage(format!(
+            "--alone: there is no m{node}; see `mooseng master list`"
+        )));
+    }
+
+    let Ok(status) = cluster.connect()?.status().await else { return Ok(()) };
+    let voters = || status.masters.iter().filter(|master| master.voter);
+    if voters().filter(|master| master.alive == Some(true)).count() * 2 > voters().count() {
+        return Err(Fail::new(
+            "a majority of the masters still answers: remove a lost one with `mooseng master remove`",
+        ));
+    }
+    Ok(())
 }

@@ -61,6 +61,7 @@ pub enum Step {
     Retire(NodeRole),
     RemoveServer(u64),
     RemoveMaster(u64),
+    DeleteCredential(PathBuf),
     SetAside(PathBuf),
 }
 
@@ -114,6 +115,9 @@ impl fmt::Display for Step {
                 write!(f, "remove s{server} from the cluster, once that has declared it dead")
             }
             Step::RemoveMaster(node) => write!(f, "remove master m{node} from the cluster"),
+            Step::DeleteCredential(file) => {
+                write!(f, "delete the administrator's credential {}", file.display())
+            }
             Step::SetAside(dir) => {
                 write!(
                     f,
@@ -183,6 +187,9 @@ impl Step {
                 leaving::remove_server(&cluster.connect()?, *server).await
             }
             Step::RemoveMaster(node) => cluster.connect()?.remove_master(*node).await.map(drop),
+            Step::DeleteCredential(file) => {
+                std::fs::remove_file(file).map_err(|error| Fail::at(file, error))
+            }
             Step::SetAside(dir) => dirs::set_aside(dir),
         }
     }
