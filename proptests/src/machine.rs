@@ -312,6 +312,7 @@ impl Machine {
                 inode: self.real(ino),
                 parent: self.real(parent),
                 name: name.into(),
+                ..Default::default()
             }),
             FsOp::Unlink { parent, name } => {
                 let parent = self.real(parent);

@@ -132,23 +132,37 @@ impl State<'_> {
         Ok(OpResult { attr: Some(self.save_new(inode)?), ..OpResult::default() })
     }
 
-    /// Adds a name to an inode that is not a directory.
+    /// Adds a name to an inode that is not a directory. A first name may replace another file.
     pub fn link(&mut self, op: &pb::LinkOp) -> Outcome<OpResult> {
         let mut inode = self.unheld(op.inode)?;
         let mut dir = self.live_dir(op.parent)?;
         vet_name(&op.name)?;
-        refuse_if(self.dentry(&dir, &op.name)?.is_some(), Errno::EEXIST)?;
+        let old = self.dentry(&dir, &op.name)?;
+        refuse_if(old.is_some() && !op.replaces, Errno::EEXIST)?;
+        refuse_if(old.is_some_and(|it| it.kind() == FileKind::Directory), Errno::EISDIR)?;
+        refuse_if(op.replaces && inode.attr.nlink > 0, Errno::EINVAL)?;
         refuse_if(inode.is_dir(), Errno::EPERM)?;
         let gets_first_name = std::mem::take(&mut inode.row.linkable) && inode.row.pins > 0;
         refuse_if(inode.attr.nlink == 0 && !gets_first_name, Errno::ENOENT)?;
         refuse_if(inode.attr.volume != dir.attr.volume, Errno::EXDEV)?;
         refuse_if(inode.attr.nlink >= LINKS_MAX, Errno::EMLINK)?;
+
         effects::name_added(&mut inode.attr, self.at);
         effects::names_changed(&mut dir.attr, 0, self.at);
-        self.add_entry(&mut dir, &op.name, &mut inode)?;
+        let mut victim = None;
+        match old {
+            Some(old) => {
+                let replaced = self.inode(old.inode)?;
+                self.put_entry(&dir, &op.name, &mut inode, old.cookie)?;
+                let pin = op.pin_victim.then_some(self.session);
+                victim = Some(self.lose_name(pin, replaced, (&dir, &op.name, old.cookie), 0)?);
+            }
+            None => self.add_entry(&mut dir, &op.name, &mut inode)?,
+        }
+
         let attr = Some(self.save(inode)?);
         let parent = Some(self.save(dir)?);
-        Ok(OpResult { attr, parent, ..OpResult::default() })
+        Ok(OpResult { attr, parent, victim, ..OpResult::default() })
     }
 
     pub fn unlink(&mut self, session: SessionId, op: &pb::UnlinkOp) -> Outcome<OpResult> {

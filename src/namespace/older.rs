@@ -95,6 +95,9 @@ pub(super) fn operation(op: &Op, rules: u32) -> Result<Cow<'_, Op>, Errno> {
         Op::Object(op) if op.key.is_some() && lacks(Feature::GuardedSettings) => {
             Cow::Owned(Op::Object(pb::ObjectOp { key: None, ..op.clone() }))
         }
+        Op::Link(op) if op.replaces && lacks(Feature::ReplacingLinks) => {
+            Cow::Owned(Op::Link(pb::LinkOp { replaces: false, pin_victim: false, ..op.clone() }))
+        }
         Op::Create(op) if op.upload_for != 0 && lacks(Feature::BucketSettings) => {
             Cow::Owned(Op::Create(pb::CreateOp { upload_for: 0, ..op.clone() }))
         }

@@ -21,7 +21,7 @@ impl Cache {
         match op {
             Create(op) => self.forget_dir(InodeId(op.parent)),
             Link(op) => {
-                self.forget_dir(InodeId(op.parent));
+                self.forget_name(InodeId(op.parent), &op.name);
                 self.forget(InodeId(op.inode));
             }
             Object(op) => {

@@ -568,6 +568,7 @@ pub fn kept_by(op: &op::Op, result: &OpResult) -> Option<InodeId> {
         op::Op::Rename(op) if op.pin_victim && op.flags & libc::RENAME_EXCHANGE == 0 => {
             result.victim
         }
+        op::Op::Link(op) if op.pin_victim => result.victim,
         op::Op::Pin(_) => result.attr,
         _ => None,
     };

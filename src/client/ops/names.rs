@@ -11,7 +11,7 @@ use crate::operations::create_op;
 use crate::session::Operation;
 use crate::types::{Handle, NewFile, NewNode};
 use bytes::Bytes;
-use mooseng_core::errno::Errno;
+use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::op::Op;
 use mooseng_core::pb::query::Query;
@@ -243,6 +243,24 @@ impl Client {
 
     /// Gives an inode another name. Data that was written to it is committed first (invariant B5).
     pub async fn link(&self, ino: InodeId, parent: InodeId, name: &[u8]) -> Result<Attr, Errno> {
+        let name = Bytes::copy_from_slice(name);
+        let op = pb::LinkOp { inode: ino.get(), parent: parent.get(), name, ..Default::default() };
+        self.run_link(op).await
+    }
+
+    /// Gives a nameless file its first name, and in the same step takes that name from the file that has
+    /// it (invariant B11). EOPNOTSUPP while older masters are in the group.
+    pub async fn link_over(&self, ino: InodeId, dir: InodeId, name: &[u8]) -> Result<Attr, Errno> {
+        refuse_if(!self.session.masters_have(Feature::ReplacingLinks), Errno::EOPNOTSUPP)?;
+        self.permit_name(dir, Some(name), false).await?;
+
+        let name = Bytes::copy_from_slice(name);
+        let op = pb::LinkOp { inode: ino.get(), parent: dir.get(), name, ..Default::default() };
+        self.run_link(pb::LinkOp { replaces: true, ..op }).await
+    }
+
+    async fn run_link(&self, op: pb::LinkOp) -> Result<Attr, Errno> {
+        let (ino, parent, name) = (InodeId(op.inode), InodeId(op.parent), op.name.clone());
         self.permit_link(ino, parent).await?;
         if let Some(inode) = self.cache.table.get(ino) {
             self.early.commit(&inode);
@@ -251,13 +269,14 @@ impl Client {
         if let Some(inode) = self.cache.table.get(ino) {
             self.writeback.commit_to_name(&inode).await?;
         }
-        let op = Op::Link(pb::LinkOp {
-            inode: ino.get(),
-            parent: parent.get(),
-            name: Bytes::copy_from_slice(name),
-        });
+
+        let (pin_victim, removal) =
+            if op.replaces { self.prepare_removal(parent, &name) } else { (false, None) };
+        let op = Op::Link(pb::LinkOp { pin_victim, ..op });
         let linked = self.session.run(Operation { session, ..op.into() }).await?;
-        self.made_name(parent, name);
+        drop(removal);
+        self.settle_pin(linked.victim, pin_victim);
+        self.made_name(parent, &name);
         linked.attr.ok_or_else(|| Cause::UnexpectedAnswer.into())
     }
 

@@ -125,6 +125,11 @@ pub fn describe(op: &Op) -> Description<'_> {
             let space = grows_if(op.value.is_some());
             (one(op.inode, touch), space, free, Some(Feature::GuardedSettings), UnlessRestoring)
         }
+        Op::Link(op) if op.replaces => {
+            let mut touches = named(op.parent, inode(op.inode, Touch::Name));
+            touches[2] = entry(op.parent, &op.name, Touch::Name);
+            (touches, Grows, free, Some(Feature::ReplacingLinks), UnlessRestoring)
+        }
         Op::Link(op) => {
             (named(op.parent, inode(op.inode, Touch::Name)), Grows, free, ALWAYS, UnlessRestoring)
         }

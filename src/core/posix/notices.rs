@@ -40,7 +40,7 @@ pub fn caused(op: &Op, result: &OpResult, index: LogIndex) -> impl Iterator<Item
     let notices = match op {
         _ if result.errno != 0 => Default::default(),
         Create(_) => [dir, None, None, None],
-        Link(_) => [dir, changed(attr), None, None],
+        Link(op) => [dir, changed(attr), lost(victim, op.parent, &op.name), None],
         Object(op) => [dir, changed(attr), lost(victim, op.parent, &op.name), None],
         Unlink(op) => [dir, lost(victim.or(attr), op.parent, &op.name), None, None],
         Rmdir(op) => [dir, lost(victim.or(attr), op.parent, &op.name), None, None],

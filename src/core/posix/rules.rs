@@ -127,6 +127,8 @@ pub enum Feature {
     Resumption,
     /// The masters know whether the scheduled jobs of a store have failed.
     JobReports,
+    /// The first name of a nameless file can replace another file.
+    ReplacingLinks,
 }
 
 impl Feature {
@@ -143,7 +145,7 @@ impl Feature {
             | DefaultMoveLimit | Disks | Clocks | Objects | WholeVolumes | OwnerQuotas => RULES_0_4,
             ObjectDeadlines | Invitations | Sending | BucketSettings | ManySubdirs | Feeds
             | Rates | Claims => RULES_0_5,
-            GuardedSettings | Resumption | JobReports => RULES_0_6,
+            GuardedSettings | Resumption | JobReports | ReplacingLinks => RULES_0_6,
         }
     }
 

@@ -85,7 +85,7 @@ fn links_count_and_the_last_unlink_frees() {
     let dir = rig.mkdir(ROOT, "d");
     let file = rig.file(ROOT, "a");
     let link = |parent: u64, inode, name: &str| {
-        Op::Link(pb::LinkOp { inode, parent, name: name.to_owned().into() })
+        Op::Link(pb::LinkOp { inode, parent, name: name.to_owned().into(), ..Default::default() })
     };
     assert_eq!(rig.op(link(dir, file, "b")).unwrap().attr.unwrap().nlink, 2);
     assert_eq!(rig.op(link(dir, file, "b")).unwrap_err(), Errno::EEXIST);
@@ -160,7 +160,8 @@ fn rename_refuses_cycles_and_mismatches() {
 fn rename_onto_the_same_inode_does_nothing() {
     let mut rig = Rig::production();
     let f = rig.file(ROOT, "a");
-    rig.op(Op::Link(pb::LinkOp { inode: f, parent: ROOT, name: "b".into() })).unwrap();
+    rig.op(Op::Link(pb::LinkOp { inode: f, parent: ROOT, name: "b".into(), ..Default::default() }))
+        .unwrap();
     rig.rename((ROOT, "a"), (ROOT, "b"), 0).unwrap();
     assert_eq!(rig.names(ROOT), ["a", "b"]);
     rig.rename((ROOT, "a"), (ROOT, "a"), 0).unwrap();

@@ -159,7 +159,12 @@ fn a_held_directory_is_refused_to_others_until_it_is_given_back() {
 fn a_held_file_can_be_removed_but_gets_no_other_name() {
     let (mut rig, mut other) = Rig::with_leases();
     let link = |inode, name: &str| {
-        Op::Link(pb::LinkOp { inode, parent: ROOT, name: name.to_owned().into() })
+        Op::Link(pb::LinkOp {
+            inode,
+            parent: ROOT,
+            name: name.to_owned().into(),
+            ..Default::default()
+        })
     };
     let f = rig.file(ROOT, "f");
     rig.op(link(f, "g")).unwrap();

@@ -96,7 +96,13 @@ fn only_the_oldest_names_go_whose_bytes_make_the_missing_room() {
     rig.file(ROOT, "empty");
     let files = [("elsewhere", 2), ("linked", 0), ("old", 0), ("new", 0)]
         .map(|(name, first)| rig.on_servers(name, first));
-    rig.op(Op::Link(pb::LinkOp { inode: files[1], parent: ROOT, name: "link".into() })).unwrap();
+    rig.op(Op::Link(pb::LinkOp {
+        inode: files[1],
+        parent: ROOT,
+        name: "link".into(),
+        ..Default::default()
+    }))
+    .unwrap();
     let [_, _, linked, old, new] =
         ["empty", "elsewhere", "linked", "old", "new"].map(|name| rig.discard(name));
     assert_eq!(rig.losses(1, 1), Some((vec![old], vec![])));

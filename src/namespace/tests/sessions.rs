@@ -107,7 +107,7 @@ fn pins_keep_an_unlinked_inode_until_the_last_goes() {
     rig.op(Op::Unpin(pb::UnpinOp { inode: file })).unwrap();
     rig.op(Op::Unpin(pb::UnpinOp { inode: file })).unwrap();
     assert_eq!(rig.attr(file).unwrap().nlink, 0);
-    let link = pb::LinkOp { inode: file, parent: ROOT, name: "g".into() };
+    let link = pb::LinkOp { inode: file, parent: ROOT, name: "g".into(), ..Default::default() };
     assert_eq!(rig.op(Op::Link(link)).unwrap_err(), Errno::ENOENT);
     rig.end_session(other);
     assert_eq!(rig.attr(file), Err(Errno::ESTALE));

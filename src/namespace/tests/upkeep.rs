@@ -54,11 +54,32 @@ fn a_nameless_file_gets_a_name_once() {
     let file = rig.nameless(false);
     let donor = rig.nameless(true);
     assert_eq!((rig.attr(ROOT), rig.attr(file).unwrap().nlink), (before, 0));
-    let link = |inode| Op::Link(pb::LinkOp { inode, parent: ROOT, name: "a".into() });
+    let link = |inode| {
+        Op::Link(pb::LinkOp { inode, parent: ROOT, name: "a".into(), ..Default::default() })
+    };
     assert_eq!(rig.op(link(donor)).unwrap_err(), Errno::ENOENT);
     assert_eq!(rig.op(link(file)).unwrap().attr.unwrap().nlink, 1);
     rig.unlink(ROOT, "a", true).unwrap();
     assert_eq!(rig.op(link(file)).unwrap_err(), Errno::ENOENT);
+}
+
+#[test]
+fn only_a_first_name_replaces_a_file() {
+    let mut rig = Rig::production();
+    let [old, named] = ["a", "b"].map(|name| rig.file(ROOT, name));
+    rig.mkdir(ROOT, "d");
+    let draft = rig.nameless(false);
+    let link = |inode, name: &'static str| {
+        let name = name.into();
+        Op::Link(pb::LinkOp { inode, parent: ROOT, name, replaces: true, pin_victim: true })
+    };
+    assert_eq!(rig.op(link(named, "a")).unwrap_err(), Errno::EINVAL);
+    assert_eq!(rig.op(link(draft, "d")).unwrap_err(), Errno::EISDIR);
+
+    let victim = rig.op(link(draft, "a")).unwrap().victim.unwrap();
+    assert_eq!((victim.inode, victim.nlink), (old, 0));
+    assert_eq!(rig.lookup(ROOT, "a"), Ok(draft));
+    assert_eq!(rig.attr(old).map(|attr| attr.nlink), Ok(0), "the pin keeps the old file");
 }
 
 #[test]

@@ -3129,6 +3129,12 @@ pub struct LinkOp {
     pub parent: u64,
     #[prost(bytes = "bytes", tag = "3")]
     pub name: ::prost::bytes::Bytes,
+    /// a nameless file takes the name from another file, as by a rename (invariant B11)
+    #[prost(bool, tag = "4")]
+    pub replaces: bool,
+    /// the client has the replaced inode open
+    #[prost(bool, tag = "5")]
+    pub pin_victim: bool,
 }
 /// pin: the mount has the file open. writer: 0 unless the name is fleeting (invariant X7); mounts of 0.3.0 send a thread's id.
 #[allow(clippy::all)]

@@ -252,6 +252,7 @@ impl Walk<'_, '_> {
                 inode,
                 parent,
                 name,
+                ..Default::default()
             })));
             return Ok(None);
         }

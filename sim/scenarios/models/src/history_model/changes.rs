@@ -36,7 +36,7 @@ impl Run {
                 let step = self.pick(room::purges(&self.masters));
                 return step.into_iter().for_each(|step| _ = self.propose(step));
             }
-            74..81 => Op::Link(pb::LinkOp { inode: file, parent: dir, name }),
+            74..81 => Op::Link(pb::LinkOp { inode: file, parent: dir, name, ..Default::default() }),
             81..87 => {
                 let new_parent = self.draw_inode(true);
                 let new_name = self.draw_name();

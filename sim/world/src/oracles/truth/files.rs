@@ -26,7 +26,7 @@ impl Model {
     ) -> Option<(u64, String)> {
         Some(match op {
             Op::Create(op) => (op.inode, self.create(session, op)),
-            Op::Link(op) => (op.inode, self.add_name(op.parent, &op.name, op.inode)),
+            Op::Link(op) => (op.inode, self.link(session, op)),
             Op::Unlink(op) => self.remove_name(op.parent, &op.name, op.pin.then_some(session)),
             Op::Object(op) => self.object(session, op),
             Op::Configure(op) => (op.inode, self.configure(op)?),
@@ -98,6 +98,15 @@ impl Model {
         let name =
             if op.nameless { String::new() } else { self.add_name(op.parent, &op.name, op.inode) };
         format!("creates; {name}; {}", self.commit(op.inode, &op.extents, 0, op.size))
+    }
+
+    fn link(&mut self, session: u64, op: &pb::LinkOp) -> String {
+        if op.replaces && self.now.tree.find(op.parent, &text(&op.name)).is_some() {
+            let pinned_by = op.pin_victim.then_some(session);
+            let (victim, what) = self.remove_name(op.parent, &op.name, pinned_by);
+            self.record(victim, session, &format!("links {}, and so {what}", op.inode));
+        }
+        self.add_name(op.parent, &op.name, op.inode)
     }
 
     pub(super) fn add_name(&mut self, dir: u64, name: &[u8], ino: u64) -> String {

@@ -407,7 +407,15 @@ impl Intruder {
             6 => (xattr("user.mark"), needs(false)),
             12..=14 => (self.draw_op_on_roots(here, new), needs(true)),
             _ if here.root == there.root => (Op::Create(new), needs(false)),
-            7 => (Op::Link(pb::LinkOp { inode: here.file, parent: there.root, name }), None),
+            7 => (
+                Op::Link(pb::LinkOp {
+                    inode: here.file,
+                    parent: there.root,
+                    name,
+                    ..Default::default()
+                }),
+                None,
+            ),
             8..=9 => (
                 Op::Rename(pb::RenameOp {
                     parent: here.root,
@@ -437,7 +445,12 @@ impl Intruder {
         let set = pb::SetattrOp { inode: secret, ..Default::default() };
         match self.rng.below(7) {
             0 => Op::Create(pb::CreateOp { parent: closed, ..new }),
-            1 => Op::Link(pb::LinkOp { inode: secret, parent: root, name: new.name }),
+            1 => Op::Link(pb::LinkOp {
+                inode: secret,
+                parent: root,
+                name: new.name,
+                ..Default::default()
+            }),
             2 => Op::Setattr(pb::SetattrOp { mode: Some(0o660), ..set }),
             3 => Op::Setattr(pb::SetattrOp { size: Some(8192), ..set }),
             4 => Op::Commit(pb::CommitOp { inode: secret, ..Default::default() }),
