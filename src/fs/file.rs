@@ -53,6 +53,8 @@ enum Done {
 pub struct File {
     pub(super) open: Arc<OwnedFile>,
     pub(super) is_writable: bool,
+    /// A draft that is dropped needs none of its bytes.
+    pub(super) is_draft: bool,
     caller: Arc<Caller>,
     appends: bool,
     position: u64,
@@ -68,6 +70,7 @@ impl File {
         File {
             open: Arc::new(open),
             is_writable: true,
+            is_draft: false,
             caller,
             appends,
             position: 0,
@@ -141,22 +144,12 @@ impl File {
     /// # }
     /// ```
     pub async fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        refuse_if(i64::try_from(offset).is_err(), Errno::EINVAL)?;
-        self.open.connection.changed(self.open.inode).await;
-        let mut filled = 0;
-        for part in buffer.chunks_mut(shrunk!(PIECE_BYTES, 4096)) {
-            let step =
-                self.caller.runs(read(self.open.clone(), offset + filled as u64, part.len()));
-            let mut rest = ReadBuf::new(part);
-            let client = self.open.client();
-            let pieces = client.logged("read", self.open.inode, client.detached(step)).await?;
-            pieces.iter().for_each(|piece| rest.put_slice(piece));
-            filled += rest.filled().len();
-            if rest.remaining() > 0 {
-                break;
-            }
-        }
-        Ok(filled)
+        self.reader().read_at(buffer, offset).await
+    }
+
+    /// Lets other tasks read the file, while its owner uses the methods that need it alone.
+    pub fn reader(&self) -> FileReader {
+        FileReader { open: self.open.clone(), caller: self.caller.clone() }
     }
 
     /// Writes all bytes from `offset` on, as pwrite(2) does: a file that appends puts them at its end.
@@ -244,12 +237,48 @@ impl File {
 impl Drop for File {
     /// Only a flush finds out whether a write-back has failed. Its step keeps the error.
     fn drop(&mut self) {
-        if guard!(DROPPED_FILE_HIDES_LOSS, self.is_writable) {
+        if guard!(DROPPED_FILE_HIDES_LOSS, self.is_writable) && !self.is_draft {
             self.begin_writing(Done::Flushed, |open| async move {
                 open.connection.changed(open.inode).await;
                 open.client().flush(open.handle).await
             });
         }
+    }
+}
+
+/// Reads an open [`File`] at any offset. It keeps a dropped file open, and gives EBADF after
+/// [`File::close`].
+#[derive(Clone)]
+pub struct FileReader {
+    open: Arc<OwnedFile>,
+    caller: Arc<Caller>,
+}
+
+impl FileReader {
+    /// As [`File::read_at`].
+    pub async fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        refuse_if(i64::try_from(offset).is_err(), Errno::EINVAL)?;
+        self.open.connection.changed(self.open.inode).await;
+        let mut filled = 0;
+        for part in buffer.chunks_mut(shrunk!(PIECE_BYTES, 4096)) {
+            let step =
+                self.caller.runs(read(self.open.clone(), offset + filled as u64, part.len()));
+            let mut rest = ReadBuf::new(part);
+            let client = self.open.client();
+            let pieces = client.logged("read", self.open.inode, client.detached(step)).await?;
+            pieces.iter().for_each(|piece| rest.put_slice(piece));
+            filled += rest.filled().len();
+            if rest.remaining() > 0 {
+                break;
+            }
+        }
+        Ok(filled)
+    }
+}
+
+impl std::fmt::Debug for FileReader {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("FileReader").field("inode", &self.open.inode).finish()
     }
 }
 

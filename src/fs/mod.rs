@@ -12,6 +12,7 @@
 mod attributes;
 mod caller;
 mod connecting;
+mod drafts;
 mod file;
 mod metadata;
 mod names;
@@ -21,7 +22,7 @@ mod watch;
 
 pub use caller::Caller;
 pub use connecting::ConnectOptions;
-pub use file::File;
+pub use file::{File, FileReader};
 pub use metadata::{DirEntry, FileType, Metadata, ReadDir};
 pub use opening::OpenOptions;
 pub use watch::{Change, ChangeKind, Cursor, Watch};

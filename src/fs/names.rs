@@ -15,7 +15,7 @@ use std::path::Path;
 
 impl Filesystem {
     /// The end of a path whose last name must be new.
-    async fn vacant(&self, path: &Path, is_dir: bool) -> Result<End, Errno> {
+    pub(super) async fn vacant(&self, path: &Path, is_dir: bool) -> Result<End, Errno> {
         let end = self.walk(path, false).await?;
         refuse_if(end.attr.is_some(), Errno::EEXIST)?;
         refuse_if(end.has_slash && !is_dir, Errno::ENOENT)?;

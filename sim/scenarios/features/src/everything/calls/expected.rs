@@ -186,6 +186,27 @@ impl Expected {
         Some(node)
     }
 
+    /// Whether the user may make a draft for the path.
+    pub fn draft(&self, path: &str) -> Option<()> {
+        let place = self.place(path, true)?;
+        self.may(place.dir, WRITE)?;
+        place.node.map_or(Some(()), |node| self.bytes(node).and(self.may(node, WRITE)).map(drop))
+    }
+
+    /// The user's own file with one name is replaced, so a reader that has it open keeps the old bytes.
+    pub fn publish(&mut self, path: &str, bytes: &[u8]) -> Option<()> {
+        let place = self.place(path, true)?;
+        let names = |node| self.paths(0).iter().filter(|(_, it)| *it == node).count();
+        let Some(old) = place.node.filter(|old| self.owns(*old) && names(*old) == 1) else {
+            return self.write(path, bytes).map(drop);
+        };
+
+        let new = Node { body: Body::File(bytes.to_vec()), mtime: None, ..self.nodes[old].clone() };
+        self.set(place, Some(self.nodes.len()))?;
+        self.nodes.push(new);
+        Some(())
+    }
+
     pub fn copy(&mut self, from: &str, to: &str) -> Option<u64> {
         let source = self.open(from, READ, None)?;
         let target = self.open(to, WRITE, Some(self.nodes[source].mode & 0o777))?;

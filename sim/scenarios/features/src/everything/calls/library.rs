@@ -137,7 +137,7 @@ impl Generator for Library {
             FilesystemWatch => 0,
             FilesystemClose => 1,
             FileWrite | FileSyncAll | FileRead | FilesystemOpenWith | FilesystemRename => 40,
-            FileWriteAt | FileReadAt => 20,
+            FileWriteAt | FileReadAt | FilesystemPublish => 20,
             _ => 10,
         }
     }
@@ -263,6 +263,22 @@ impl Generator for Library {
                 at_once(delays, || files.write(path, &bytes), || model.write(one, &bytes).map(drop))
                     .await
             }
+            FilesystemCreateDraft => {
+                judge(files.create_draft(path).await.map(drop), model.draft(one))
+            }
+            FilesystemPublish | FilesystemPublishNew => {
+                let Some((draft, ())) = both(files.create_draft(path).await, model.draft(one))?
+                else {
+                    return Ok(());
+                };
+                let bytes = noise(&mut rng, len);
+                draft.write_at(&bytes, 0).await?;
+                if method == FilesystemPublish {
+                    return judge(files.publish(draft, path).await, model.publish(one, &bytes));
+                }
+                let made = model.make(one, false, Body::File(bytes.to_vec()), 0o666);
+                judge(files.publish_new(draft, path).await, made.map(drop))
+            }
             FilesystemCopy => judge(files.copy(path, to).await, model.copy(one, other)),
             FilesystemOpen => {
                 let opened = both(files.open(path).await, model.open(one, READ, None))?;
@@ -308,7 +324,7 @@ impl Generator for Library {
                 None => Ok(()),
             },
             FileRead | FileWrite | FileFlush | FileShutdown | FileComplete | FileMetadata
-            | FileSetLen | FileSyncAll | FileReadAt | FileWriteAt => {
+            | FileSetLen | FileSyncAll | FileReadAt | FileReader | FileWriteAt => {
                 *said = format!("{method:?} (length {len}, open: {})", self.open.is_some());
                 self.use_file(method, len, rng).await
             }
@@ -379,11 +395,14 @@ impl Library {
                 }
                 Ok(())
             }
-            FileReadAt => {
-                let file = &*file;
+            FileReadAt | FileReader => {
+                let (file, reader) = (&*file, file.reader());
                 let read = async |at: usize| {
                     let mut found = vec![0; len as usize + 1];
-                    let count = file.read_at(&mut found, at as u64).await;
+                    let count = match method {
+                        FileReader => reader.read_at(&mut found, at as u64).await,
+                        _ => file.read_at(&mut found, at as u64).await,
+                    };
                     let rest = old.get(at..).unwrap_or_default();
                     let right = digest(&rest[..rest.len().min(found.len())]);
                     let found = count.map(|count| digest(&found[..count]));
