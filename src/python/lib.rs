@@ -4,7 +4,9 @@
 
 mod errors;
 mod file;
+mod file_calls;
 mod forks;
+mod forward;
 mod process;
 mod session;
 mod stat;
@@ -17,6 +19,8 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     forks::watch()?;
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
     module.add_class::<file::OpenFile>()?;
+    module.add_class::<forward::Forward>()?;
+    module.add_function(wrap_pyfunction!(session::credential_key, module)?)?;
     module.add_class::<watch::Watcher>()?;
     module.add_class::<session::Session>()
 }

@@ -129,23 +129,84 @@ impl<T, F: Future<Output = io::Result<T>>> Local<Pin<Box<F>>> {
     }
 }
 
+/// Runs work for which no caller waits.
+pub fn spawn(work: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
+    let process = Process::current()?;
+    process.run(|| drop(process.runtime.spawn(work)));
+    Ok(())
+}
+
 /// Makes a call for an object that Python collects, which can report no error.
 pub fn wait_in_drop(call: impl Future<Output = io::Result<()>>) {
     _ = Local::new(Box::pin(call)).map(|mut call| call.poll_for(DROPPED_WITHIN));
 }
 
-/// Makes a call without the interpreter's lock. An exception of a signal handler cancels the call. An
-/// error of the call names the paths.
-pub fn wait<T: Send>(
+/// Polls the call without the interpreter's lock, and lets Python run its signal handlers in between.
+fn poll_to_end<T: Send, F: Future<Output = io::Result<T>> + Send>(
+    py: Python<'_>,
+    call: &mut Local<Pin<Box<F>>>,
+) -> PyResult<io::Result<T>> {
+    loop {
+        if let Poll::Ready(outcome) = py.detach(|| call.poll_for(SIGNALS_CHECKED_EVERY)) {
+            return Ok(outcome);
+        }
+        py.check_signals()?;
+    }
+}
+
+/// What becomes of a call when a signal handler raises an exception.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Interrupted {
+    Ends,
+    GoesOn,
+}
+
+/// Makes a call without the interpreter's lock. The outer error is that of a signal handler.
+///
+/// A call that takes long becomes a task. It may hold what a signal handler waits for, and must not
+/// stand still while that runs.
+pub fn run<T: Send + 'static>(
+    py: Python<'_>,
+    interrupted: Interrupted,
+    call: impl Future<Output = io::Result<T>> + Send + 'static,
+) -> PyResult<io::Result<T>> {
+    let mut call = Local::new(Box::pin(call))?;
+    if let Poll::Ready(outcome) = py.detach(|| call.poll_for(SIGNALS_CHECKED_EVERY)) {
+        return Ok(outcome);
+    }
+
+    let process = call.process;
+    let call = call.value.take().ok_or_else(bad_descriptor)?;
+    let task = process.run(|| process.runtime.spawn(call));
+    let abort = Local::new(task.abort_handle())?;
+    let mut task = Local::new(Box::pin(async { task.await? }))?;
+
+    let outcome = py.check_signals().and_then(|()| poll_to_end(py, &mut task));
+    if outcome.is_err()
+        && interrupted == Interrupted::Ends
+        && let Ok(abort) = abort.get()
+    {
+        process.run(|| abort.abort());
+        // No step of the call may begin after the program's next call.
+        _ = py.detach(|| task.poll_for(DROPPED_WITHIN).is_ready());
+    }
+    outcome
+}
+
+/// [`run`] for a call that an exception cancels. An error of the call names the paths.
+pub fn wait<T: Send + 'static>(
+    py: Python<'_>,
+    paths: &[&Path],
+    call: impl Future<Output = io::Result<T>> + Send + 'static,
+) -> PyResult<T> {
+    run(py, Interrupted::Ends, call)?.map_err(|error| os_error(&error, paths))
+}
+
+/// [`wait`] for a call that borrows, and holds nothing that another call needs.
+pub fn wait_in_place<T: Send>(
     py: Python<'_>,
     paths: &[&Path],
     call: impl Future<Output = io::Result<T>> + Send,
 ) -> PyResult<T> {
-    let mut call = Local::new(Box::pin(call))?;
-    loop {
-        if let Poll::Ready(outcome) = py.detach(|| call.poll_for(SIGNALS_CHECKED_EVERY)) {
-            return outcome.map_err(|error| os_error(&error, paths));
-        }
-        py.check_signals()?;
-    }
+    poll_to_end(py, &mut Local::new(Box::pin(call))?)?.map_err(|error| os_error(&error, paths))
 }

@@ -1,23 +1,28 @@
 //! One session with the cluster, and its calls with paths.
 
 use crate::errors::os_error;
-use crate::file::OpenFile;
+use crate::file::{Access, OpenFile, read_bytes};
 use crate::process::{Local, wait, wait_in_drop};
-use crate::stat::{Stat, stat};
+use crate::stat::{Stat, nanoseconds, stat};
 use crate::watch::Watcher;
 use futures_util::{StreamExt, stream};
-use mooseng::fs::{Caller, ConnectOptions, File, Filesystem, OpenOptions};
+use mooseng::fs::{Caller, ConnectOptions, FileReader, Filesystem, OpenOptions};
+use mooseng_core::pb::Credential;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use std::ffi::OsString;
 use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use tokio::sync::RwLock;
 
 /// Most files that one `read_many` has open.
 const READS_AT_ONCE: usize = 64;
+/// The umask of calls that create nothing.
+const NO_UMASK: u32 = 0;
 
 /// The bytes of a file from a start to an end. As in Python's slices, a negative number counts from
 /// the end of the file.
@@ -26,6 +31,8 @@ type Slice = (PathBuf, Option<i64>, Option<i64>);
 #[pyclass(frozen, module = "mooseng._native")]
 pub struct Session {
     files: Local<Filesystem>,
+    /// Each close of a file holds this for reading. It may go on after an exception.
+    closes: Arc<RwLock<()>>,
     /// A drop must not leave the end of the session to the background, because the process is ending,
     /// or because its exit would lose changes that were answered early.
     ends_in_drop: AtomicBool,
@@ -39,25 +46,65 @@ impl Drop for Session {
     }
 }
 
-impl Session {
-    /// Opens the file of a slice. Also returns the slice's offset and length.
-    async fn open_slice(&self, (path, start, end): &Slice) -> io::Result<(File, u64, usize)> {
-        let mut file = self.files.get()?.open(path).await?;
-        let size = file.metadata().await?.len();
-        let place = |at: i64| u64::try_from(at).unwrap_or(size.saturating_add_signed(at)).min(size);
-        let offset = start.map_or(0, place);
-        let len = end.map_or(size, place).saturating_sub(offset);
-        Ok((file, offset, len.try_into().unwrap_or(usize::MAX)))
-    }
+/// The public key in the text of a credential file. It stays when the client rewrites the file.
+#[pyfunction]
+pub fn credential_key(text: &[u8]) -> Option<Vec<u8>> {
+    crate::forks::inside(|| Some(Credential::from_text(text).ok()?.key().to_vec()))
+}
 
-    async fn read_slice(&self, slice: &Slice) -> io::Result<Vec<u8>> {
-        let (file, offset, len) = self.open_slice(slice).await?;
-        let mut bytes = Vec::new();
-        bytes.try_reserve_exact(len)?;
-        bytes.resize(len, 0);
-        let filled = file.read_at(&mut bytes, offset).await?;
-        bytes.truncate(filled);
-        Ok(bytes)
+/// Opens the file of a slice. Also returns the slice's offset and length.
+async fn open_slice(
+    files: &Filesystem,
+    (path, start, end): &Slice,
+) -> io::Result<(FileReader, u64, usize)> {
+    let mut file = files.open(path).await?;
+    let size = file.metadata().await?.len();
+    let place = |at: i64| u64::try_from(at).unwrap_or(size.saturating_add_signed(at)).min(size);
+    let offset = start.map_or(0, place);
+    let len = end.map_or(size, place).saturating_sub(offset);
+    Ok((file.reader(), offset, len.try_into().unwrap_or(usize::MAX)))
+}
+
+async fn read_slice(files: &Filesystem, slice: Slice) -> io::Result<Vec<u8>> {
+    let (file, offset, len) = open_slice(files, &slice).await?;
+    let mut bytes = Vec::new();
+    bytes.try_reserve_exact(len)?;
+    bytes.resize(len, 0);
+    let filled = file.read_at(&mut bytes, offset).await?;
+    bytes.truncate(filled);
+    Ok(bytes)
+}
+
+/// Copies the times, the mode, and the extended attributes that the target accepts.
+async fn copy_attributes(files: &Filesystem, from: &Path, to: &Path) -> io::Result<()> {
+    let found = files.metadata(from).await?;
+    for name in files.xattr_names(from).await? {
+        let copied = async { files.set_xattr(to, &name, files.xattr(from, &name).await?).await };
+        let is_refusal =
+            |errno| [libc::EPERM, libc::EACCES, libc::EOPNOTSUPP, libc::ENODATA].contains(&errno);
+        match copied.await {
+            Err(error) if !error.raw_os_error().is_some_and(is_refusal) => return Err(error),
+            _ => {}
+        }
+    }
+    files.set_times(to, Some(found.accessed()), Some(found.modified())).await?;
+    files.set_permissions(to, found.permissions()).await
+}
+
+impl Session {
+    /// Makes a call as the user that the process is now. An error names the paths.
+    fn call<const N: usize, T: Send + 'static, F: Future<Output = io::Result<T>> + Send>(
+        &self,
+        py: Python<'_>,
+        paths: [PathBuf; N],
+        umask: u32,
+        call: impl FnOnce(Filesystem, [PathBuf; N]) -> F + Send + 'static,
+    ) -> PyResult<T> {
+        let files = self.files.get()?.clone();
+        let owned = paths.clone();
+        wait(py, &paths.each_ref().map(PathBuf::as_path), async move {
+            call(files.as_caller(Caller::current()?.umask(umask)), owned).await
+        })
     }
 }
 
@@ -70,15 +117,12 @@ impl Session {
         cache_bytes: usize,
         cached_inodes: usize,
         leases: bool,
-        umask: u32,
     ) -> PyResult<Session> {
         let options = ConnectOptions::new().cache_bytes(cache_bytes).cached_inodes(cached_inodes);
         // These errors name the credential themselves.
-        let files = wait(py, &[], async {
-            let files = Filesystem::connect_with(&credential, options.leases(leases)).await?;
-            Ok(files.as_caller(Caller::current()?.umask(umask)))
-        })?;
-        Ok(Session { files: Local::new(files)?, ends_in_drop: AtomicBool::new(leases) })
+        let files = wait(py, &[], Filesystem::connect_with(credential, options.leases(leases)))?;
+        let ends_in_drop = AtomicBool::new(leases);
+        Ok(Session { files: Local::new(files)?, closes: Arc::default(), ends_in_drop })
     }
 
     fn is_inherited(&self) -> bool {
@@ -86,24 +130,46 @@ impl Session {
     }
 
     /// `mode` has the letters of Python's `open`.
-    fn open(&self, py: Python<'_>, path: PathBuf, mode: &str) -> PyResult<OpenFile> {
+    fn open(&self, py: Python<'_>, path: PathBuf, mode: &str, umask: u32) -> PyResult<OpenFile> {
         let has = |letters: &str| mode.contains(|letter| letters.contains(letter));
         let options = OpenOptions::new().read(has("r+")).write(has("wxa+")).append(has("a"));
         let options = options.create(has("wa")).truncate(has("w")).create_new(has("x"));
-        let file = wait(py, &[&path], async { self.files.get()?.open_with(&path, options).await })?;
-        Ok(OpenFile::new(file, path)?)
+        let access = match (has("a"), has("wx+")) {
+            (true, _) => Access::Append,
+            (false, true) => Access::Write,
+            (false, false) => Access::Read,
+        };
+
+        let file = self.call(py, [path.clone()], umask, async move |files, [path]| {
+            files.open_with(path, options).await
+        })?;
+        Ok(OpenFile::new(file, path, access, self.closes.clone())?)
+    }
+
+    fn draft(&self, py: Python<'_>, path: PathBuf, umask: u32) -> PyResult<OpenFile> {
+        let (file, files) = self.call(py, [path.clone()], umask, async |files, [path]| {
+            Ok((files.create_draft(path).await?, files))
+        })?;
+        Ok(OpenFile::new(file, path, Access::Draft(files), self.closes.clone())?)
     }
 
     fn read<'py>(&self, py: Python<'py>, slice: Slice) -> PyResult<Bound<'py, PyBytes>> {
-        let (file, offset, len) = wait(py, &[&slice.0], self.open_slice(&slice))?;
-        OpenFile::new(file, slice.0)?.read_at(py, len, offset)
+        let (path, start, end) = slice;
+        let (file, offset, len) =
+            self.call(py, [path.clone()], NO_UMASK, async move |files, [path]| {
+                open_slice(&files, &(path, start, end)).await
+            })?;
+        read_bytes(py, Local::new(file)?, len, offset, &path)
     }
 
     /// For each slice its bytes, or the exception.
     fn read_many(&self, py: Python<'_>, slices: Vec<Slice>) -> PyResult<Vec<Py<PyAny>>> {
-        let reads = stream::iter(0..slices.len()).map(|nth| self.read_slice(&slices[nth]));
-        let all =
-            wait(py, &[], async { Ok(reads.buffered(READS_AT_ONCE).collect::<Vec<_>>().await) })?;
+        let wanted = slices.clone();
+        let all = self.call(py, [], NO_UMASK, async |files, []| {
+            let reads = stream::iter(wanted).map(|slice| read_slice(&files, slice));
+            Ok(reads.buffered(READS_AT_ONCE).collect::<Vec<_>>().await)
+        })?;
+
         let object = |(read, slice): (io::Result<Vec<u8>>, &Slice)| match read {
             Ok(bytes) => PyBytes::new(py, &bytes).into_any().unbind(),
             Err(error) => os_error(&error, &[&slice.0]).into_value(py).into_any(),
@@ -112,16 +178,27 @@ impl Session {
     }
 
     fn stat(&self, py: Python<'_>, path: PathBuf) -> PyResult<Stat> {
-        wait(py, &[&path], async { Ok(stat(&self.files.get()?.metadata(&path).await?)) })
+        self.call(py, [path], NO_UMASK, async |files, [path]| {
+            Ok(stat(&files.metadata(path).await?))
+        })
     }
 
     fn lstat(&self, py: Python<'_>, path: PathBuf) -> PyResult<Stat> {
-        wait(py, &[&path], async { Ok(stat(&self.files.get()?.symlink_metadata(&path).await?)) })
+        self.call(py, [path], NO_UMASK, async |files, [path]| {
+            Ok(stat(&files.symlink_metadata(path).await?))
+        })
+    }
+
+    /// The time of birth in nanoseconds, or for a file without one its ctime.
+    fn created(&self, py: Python<'_>, path: PathBuf) -> PyResult<i128> {
+        let found =
+            self.call(py, [path], NO_UMASK, async |files, [path]| files.metadata(path).await)?;
+        Ok(nanoseconds(found.created().unwrap_or(found.changed())))
     }
 
     fn entries(&self, py: Python<'_>, path: PathBuf) -> PyResult<Vec<(OsString, Stat)>> {
-        wait(py, &[&path], async {
-            let mut listing = self.files.get()?.read_dir(&path).await?;
+        self.call(py, [path], NO_UMASK, async |files, [path]| {
+            let mut listing = files.read_dir(path).await?;
             let mut all = Vec::new();
             while let Some(entry) = listing.next_entry().await? {
                 all.push((entry.file_name().to_owned(), stat(&entry.metadata()?)));
@@ -131,8 +208,8 @@ impl Session {
     }
 
     fn names(&self, py: Python<'_>, path: PathBuf) -> PyResult<Vec<OsString>> {
-        wait(py, &[&path], async {
-            let mut listing = self.files.get()?.read_dir(&path).await?;
+        self.call(py, [path], NO_UMASK, async |files, [path]| {
+            let mut listing = files.read_dir(path).await?;
             let mut all = Vec::new();
             while let Some(entry) = listing.next_entry().await? {
                 all.push(entry.file_name().to_owned());
@@ -142,65 +219,85 @@ impl Session {
     }
 
     fn readlink(&self, py: Python<'_>, path: PathBuf) -> PyResult<OsString> {
-        wait(py, &[&path], async { Ok(self.files.get()?.read_link(&path).await?.into()) })
+        self.call(py, [path], NO_UMASK, async |files, [path]| {
+            Ok(files.read_link(path).await?.into())
+        })
     }
 
-    fn mkdir(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
-        wait(py, &[&path], async { self.files.get()?.create_dir(&path).await })
+    fn mkdir(&self, py: Python<'_>, path: PathBuf, umask: u32) -> PyResult<()> {
+        self.call(py, [path], umask, async |files, [path]| files.create_dir(path).await)
     }
 
-    fn makedirs(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
-        wait(py, &[&path], async { self.files.get()?.create_dir_all(&path).await })
+    fn makedirs(&self, py: Python<'_>, path: PathBuf, umask: u32) -> PyResult<()> {
+        self.call(py, [path], umask, async |files, [path]| files.create_dir_all(path).await)
     }
 
     fn remove(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
-        wait(py, &[&path], async { self.files.get()?.remove_file(&path).await })
+        self.call(py, [path], NO_UMASK, async |files, [path]| files.remove_file(path).await)
     }
 
     fn rmdir(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
-        wait(py, &[&path], async { self.files.get()?.remove_dir(&path).await })
+        self.call(py, [path], NO_UMASK, async |files, [path]| files.remove_dir(path).await)
     }
 
     fn rmtree(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
-        wait(py, &[&path], async { self.files.get()?.remove_dir_all(&path).await })
+        self.call(py, [path], NO_UMASK, async |files, [path]| files.remove_dir_all(path).await)
     }
 
     fn rename(&self, py: Python<'_>, from: PathBuf, to: PathBuf) -> PyResult<()> {
-        wait(py, &[&from, &to], async { self.files.get()?.rename(&from, &to).await })
+        self.call(py, [from, to], NO_UMASK, async |files, [from, to]| files.rename(from, to).await)
     }
 
-    fn copy(&self, py: Python<'_>, from: PathBuf, to: PathBuf) -> PyResult<u64> {
-        wait(py, &[&from, &to], async { self.files.get()?.copy(&from, &to).await })
+    fn copy(&self, py: Python<'_>, from: PathBuf, to: PathBuf, umask: u32) -> PyResult<u64> {
+        self.call(py, [from, to], umask, async |files, [from, to]| files.copy(from, to).await)
+    }
+
+    fn copystat(&self, py: Python<'_>, from: PathBuf, to: PathBuf) -> PyResult<()> {
+        self.call(py, [from, to], NO_UMASK, async |files, [from, to]| {
+            copy_attributes(&files, &from, &to).await
+        })
     }
 
     fn symlink(&self, py: Python<'_>, target: PathBuf, link: PathBuf) -> PyResult<()> {
-        wait(py, &[&target, &link], async { self.files.get()?.symlink(&target, &link).await })
+        self.call(py, [target, link], NO_UMASK, async |files, [target, link]| {
+            files.symlink(target, link).await
+        })
     }
 
     fn link(&self, py: Python<'_>, original: PathBuf, link: PathBuf) -> PyResult<()> {
-        wait(py, &[&original, &link], async { self.files.get()?.hard_link(&original, &link).await })
+        self.call(py, [original, link], NO_UMASK, async |files, [original, link]| {
+            files.hard_link(original, link).await
+        })
     }
 
     fn chmod(&self, py: Python<'_>, path: PathBuf, mode: u32) -> PyResult<()> {
-        let permissions = Permissions::from_mode(mode);
-        wait(py, &[&path], async { self.files.get()?.set_permissions(&path, permissions).await })
+        self.call(py, [path], NO_UMASK, async move |files, [path]| {
+            files.set_permissions(path, Permissions::from_mode(mode)).await
+        })
     }
 
     /// Sets atime and mtime to the present.
     #[expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "never simulated")]
     fn touch(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
         let now = Some(std::time::SystemTime::now());
-        wait(py, &[&path], async { self.files.get()?.set_times(&path, now, now).await })
+        self.call(py, [path], NO_UMASK, async move |files, [path]| {
+            files.set_times(path, now, now).await
+        })
     }
 
-    fn watch(&self, py: Python<'_>, path: PathBuf, cursor: &str) -> PyResult<Watcher> {
-        let watch =
-            wait(py, &[&path], async { self.files.get()?.watch(&path, cursor.parse()?).await })?;
+    fn watch(&self, py: Python<'_>, path: PathBuf, cursor: String) -> PyResult<Watcher> {
+        let watch = self.call(py, [path.clone()], NO_UMASK, async move |files, [path]| {
+            files.watch(path, cursor.parse()?).await
+        })?;
         Ok(Watcher::new(watch, path)?)
     }
 
     fn sync(&self, py: Python<'_>) -> PyResult<()> {
-        wait(py, &[], async { self.files.get()?.sync_all().await })
+        let closes = self.closes.clone();
+        self.call(py, [], NO_UMASK, async move |files, []| {
+            drop(closes.write().await);
+            files.sync_all().await
+        })
     }
 
     /// Makes all changes durable, and lets the drop of this object end the session.
@@ -211,6 +308,10 @@ impl Session {
 
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         self.ends_in_drop.store(false, Relaxed);
-        wait(py, &[], async { self.files.get()?.clone().close().await })
+        let closes = self.closes.clone();
+        self.call(py, [], NO_UMASK, async move |files, []| {
+            drop(closes.write().await);
+            files.close().await
+        })
     }
 }

@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// Mode, inode, links, user, group and size, and then atime, mtime and ctime in nanoseconds.
 pub type Stat = (u32, u64, u64, u32, u32, u64, i128, i128, i128);
 
-fn nanoseconds(time: SystemTime) -> i128 {
+pub fn nanoseconds(time: SystemTime) -> i128 {
     match time.duration_since(UNIX_EPOCH) {
         Ok(after) => after.as_nanos().cast_signed(),
         Err(before) => -before.duration().as_nanos().cast_signed(),

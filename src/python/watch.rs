@@ -1,6 +1,6 @@
 //! The changes below a directory.
 
-use crate::process::{Local, wait};
+use crate::process::{Local, wait_in_place};
 use mooseng::fs::{Change, FileType, Watch};
 use pyo3::prelude::*;
 use std::ffi::OsString;
@@ -47,7 +47,7 @@ impl Watcher {
     /// `None` after the removal of the directory, and ETIMEDOUT after so many seconds without a change.
     fn next(&self, py: Python<'_>, seconds: f64) -> PyResult<Option<Fields>> {
         let time = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
-        wait(py, &[&self.path], async {
+        wait_in_place(py, &[&self.path], async {
             let next = async { self.watch.get()?.lock().await.next_change().await };
             let late = |_| io::Error::from_raw_os_error(libc::ETIMEDOUT);
             Ok(tokio::time::timeout(time, next).await.map_err(late)??.map(fields))
@@ -55,6 +55,8 @@ impl Watcher {
     }
 
     fn cursor(&self, py: Python<'_>) -> PyResult<String> {
-        wait(py, &[&self.path], async { Ok(self.watch.get()?.lock().await.cursor().to_string()) })
+        wait_in_place(py, &[&self.path], async {
+            Ok(self.watch.get()?.lock().await.cursor().to_string())
+        })
     }
 }

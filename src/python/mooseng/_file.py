@@ -6,18 +6,20 @@ import errno
 import io
 import operator
 import os
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, NoReturn, cast
 
-from ._native import OpenFile
-from ._sessions import Connection
+from ._native import Forward, OpenFile
+from ._sessions import Scope
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer, WriteableBuffer
 
     from ._native import _Stat
 
-# A long read or write is copied in pieces of this length, so that it needs little further memory.
+# A long read is copied in pieces of this length, so that it needs little further memory.
 _PIECE_BYTES = 4 << 20
+# The client reads ahead by itself, and a larger buffer would make each random read longer.
+READ_BUFFER_BYTES = 16 << 10
 _OFFSET_MAX = 2**63 - 1
 
 
@@ -37,45 +39,41 @@ def os_error(code: int, path: str) -> OSError:
     return OSError(code, os.strerror(code), path)
 
 
-class File(io.RawIOBase):
-    """An unbuffered binary file, like `io.FileIO` but without a descriptor.
+class _Stream:
+    """What unbuffered and buffered files share. The native file has the position and the buffer.
 
-    `Filesystem.open` returns it for `buffering=0`. A buffered file has it as `raw`.
-
-    After a fork the child opens a read-only file again, and has a position of its own. That fails
-    with ESTALE if the path leads to another file by then. A file that is open for writing gives
-    EBADF in the child.
+    A read moves the position last, so that an exception of a signal handler skips no bytes.
     """
 
-    _file: OpenFile | None = None
+    name: str
+    mode: str
+    _native: OpenFile
 
-    def __init__(self, connection: Connection, path: str, mode: str) -> None:
-        self.name = path
-        self.mode = mode
-        self._connection = connection
-        self._file = connection.session().open(path, mode)
-        found = stat_result(self._file.stat())
-        self._inode = found.st_ino
-        self._position = found.st_size if "a" in mode else 0
-
-    def __repr__(self) -> str:
-        return f"<mooseng.File name={self.name!r} mode={self.mode!r}>"
+    closed: Any = property(operator.attrgetter("_native.closed"))
+    flush: Any = Forward("flush", "Store the written bytes in the cluster, and wait for that.")
+    close: Any = Forward("close", "Close the file. Raise OSError if written bytes are lost.")
 
     def _open_file(self) -> OpenFile:
-        file = self._file
-        if file is None:
-            raise ValueError("I/O operation on closed file")
-        if file.is_inherited() and not self.writable():
-            file = self._connection.session().open(self.name, self.mode)
-            if stat_result(file.stat()).st_ino != self._inode:
-                raise os_error(errno.ESTALE, self.name)
-            self._file = file
-        return file
+        return self._native
 
     def _offset(self, offset: int) -> int:
         if not 0 <= operator.index(offset) <= _OFFSET_MAX:
             raise os_error(errno.EINVAL, self.name)
         return operator.index(offset)
+
+    def _size(self) -> int:
+        file = self._open_file()
+        file.drain()
+        return stat_result(file.stat()).st_size
+
+    def _read_at(self, size: int, offset: int) -> bytes:
+        file = self._open_file()
+        if not self.readable():
+            file.drain()
+            raise io.UnsupportedOperation("File not open for reading")
+        if size > _PIECE_BYTES:
+            size = min(size, max(self._size() - offset, 0))
+        return file.read_at(self._offset(size), offset)
 
     def readable(self) -> bool:
         """Return whether the file was opened for reading."""
@@ -89,83 +87,108 @@ class File(io.RawIOBase):
         """Return True."""
         return True
 
-    def pread(self, size: int, offset: int) -> bytes:
-        """Read `size` bytes at `offset`, and fewer only at the end of the file.
-
-        The position stays as it is, so threads can share the file.
-        """
-        if not self.readable():
-            raise io.UnsupportedOperation("File not open for reading")
-        offset = self._offset(offset)
-        if size > _PIECE_BYTES:
-            size = min(size, max(self.stat().st_size - offset, 0))
-        return self._open_file().read_at(self._offset(size), offset)
-
-    def pwrite(self, data: ReadableBuffer, offset: int) -> int:
-        """Write all of `data` at `offset`, or in the mode "a" at the end. Return its length.
-
-        The position stays as it is, so threads can share the file.
-        """
-        if not self.writable():
-            raise io.UnsupportedOperation("File not open for writing")
-        file = self._open_file()
-        offset = self._offset(offset)
-        with memoryview(data) as whole:
-            for start in range(0, whole.nbytes, _PIECE_BYTES):
-                file.write_at(bytes(whole.cast("B")[start : start + _PIECE_BYTES]), offset + start)
-            return whole.nbytes
-
     def readinto(self, buffer: WriteableBuffer, /) -> int:
         """Fill the buffer, and return the number of bytes. It is smaller only at the end."""
-        filled = 0
+        start, filled = self._native.position, 0
         with memoryview(buffer) as whole:
             while filled < whole.nbytes:
                 wanted = min(whole.nbytes - filled, _PIECE_BYTES)
-                piece = self.pread(wanted, self._position + filled)
+                piece = self._read_at(wanted, start + filled)
                 whole.cast("B")[filled : filled + len(piece)] = piece
                 filled += len(piece)
                 if len(piece) < wanted:
                     break
-        self._position += filled
+        self._native.position = start + filled
         return filled
 
     def read(self, size: int | None = -1, /) -> bytes:
         """Read `size` bytes, and fewer only at the end of the file. Without a size, read all."""
-        data = self.pread(_OFFSET_MAX if size is None or size < 0 else size, self._position)
-        self._position += len(data)
+        start = self._native.position
+        data = self._read_at(_OFFSET_MAX if size is None or size < 0 else size, start)
+        self._native.position = start + len(data)
         return data
 
-    def readall(self) -> bytes:
-        """Read up to the end of the file."""
-        return self.read()
-
-    def write(self, data: ReadableBuffer, /) -> int:
-        """Write all of `data`, and return its length. Other clients find it after `close`."""
-        written = self.pwrite(data, self._position)
-        is_appended = written > 0 and "a" in self.mode
-        self._position = self.stat().st_size if is_appended else self._position + written
-        return written
+    def tell(self) -> int:
+        """Return the position."""
+        return self._native.position
 
     def seek(self, offset: int, whence: int = os.SEEK_SET, /) -> int:
         """Move the position, and return the new one."""
         if self.closed:
             raise ValueError("I/O operation on closed file")
         if whence == os.SEEK_CUR:
-            offset += self._position
+            offset += self._native.position
         elif whence == os.SEEK_END:
-            offset += self.stat().st_size
+            offset += self._size()
         elif whence != os.SEEK_SET:
             raise os_error(errno.EINVAL, self.name)
-        self._position = self._offset(offset)
-        return self._position
+        self._native.position = position = self._offset(offset)
+        return position
 
     def truncate(self, size: int | None = None, /) -> int:
         """Cut the file off or extend it with zeros, by default at the position. Return the size."""
+        position = self._native.position
         if not self.writable():
             raise io.UnsupportedOperation("File not open for writing")
-        size = self._offset(self._position if size is None else size)
-        self._open_file().truncate(size)
+        size = self._offset(position if size is None else size)
+        self._native.position = position
+        self._native.truncate(size)
         return size
+
+
+class File(_Stream, io.RawIOBase):
+    """An unbuffered binary file, like `io.FileIO` but without a descriptor.
+
+    `Filesystem.open` returns it for `buffering=0`. A buffered file has it as `raw`.
+
+    After a fork the child opens a read-only file again, and has a position of its own. That fails
+    with ESTALE if the path leads to another file by then. A file that is open for writing gives
+    EBADF in the child.
+    """
+
+    write: Any = Forward(
+        "write", "Write all of the data, and return its length. `flush` stores it in the cluster."
+    )
+
+    def __init__(self, scope: Scope, native: OpenFile, path: str, mode: str) -> None:
+        self.name = path
+        self.mode = mode
+        self._scope = scope
+        self._native = native
+        found = stat_result(native.stat())
+        self._inode = found.st_ino
+        native.position = found.st_size if "a" in mode else 0
+
+    def __repr__(self) -> str:
+        return f"<mooseng.File name={self.name!r} mode={self.mode!r}>"
+
+    def _open_file(self) -> OpenFile:
+        old = self._native
+        if old.is_inherited() and not old.closed and not self.writable():
+            new = self._scope.session().open(self.name, self.mode, 0)
+            if stat_result(new.stat()).st_ino != self._inode:
+                raise os_error(errno.ESTALE, self.name)
+            new.position = old.position
+            self._native = new
+        return self._native
+
+    def pread(self, size: int, offset: int) -> bytes:
+        """Read `size` bytes at `offset`, and fewer only at the end of the file.
+
+        The position stays as it is, so threads can share the file.
+        """
+        return self._read_at(size, self._offset(offset))
+
+    def pwrite(self, data: ReadableBuffer, offset: int) -> int:
+        """Write all of `data` at `offset`, or in the mode "a" at the end. Return its length.
+
+        The position stays as it is, so threads can share the file.
+        """
+        return self._native.write_at(data, self._offset(offset))
+
+    def readall(self) -> bytes:
+        """Read up to the end of the file."""
+        return self.read()
 
     def stat(self) -> os.stat_result:
         """Return the attributes, as `os.fstat` does."""
@@ -175,9 +198,39 @@ class File(io.RawIOBase):
         """Make the written bytes durable, as `os.fsync` does."""
         self._open_file().sync()
 
-    def close(self) -> None:
-        """Close the file. Raise OSError if written bytes could not be stored."""
-        file, self._file = self._file, None
-        super().close()
-        if file is not None and not file.is_inherited():
-            file.close()
+
+class Writer(_Stream, io.BufferedIOBase):
+    """A buffered binary file that is open for writing.
+
+    It is no `io.BufferedWriter`, because pandas takes the name of such a file for a local path.
+    """
+
+    write: Any = Forward("write_buffered", "Write all of the data, and return its length.")
+
+    def __init__(self, raw: File, buffer_bytes: int) -> None:
+        self.raw = raw
+        self.name = raw.name
+        self.mode = raw.mode
+        self._native = raw._native
+        self._native.set_buffer_bytes(buffer_bytes)
+
+    def __repr__(self) -> str:
+        return f"<mooseng.Writer name={self.name!r} mode={self.mode!r}>"
+
+    read1 = _Stream.read
+    readinto1 = _Stream.readinto
+
+    def peek(self, size: int = 0, /) -> bytes:
+        """Return some of the next bytes, and keep the position."""
+        return self._read_at(max(size, READ_BUFFER_BYTES), self._native.position)
+
+    def detach(self) -> File:
+        """Return the unbuffered file, and make this one unusable."""
+        self._native.drain()
+        self._native = cast(OpenFile, _Detached())
+        return self.raw
+
+
+class _Detached:
+    def __getattr__(self, name: str) -> NoReturn:
+        raise ValueError("raw stream has been detached")

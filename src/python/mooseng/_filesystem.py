@@ -8,8 +8,9 @@ import os
 from collections.abc import Iterable
 from typing import IO, TYPE_CHECKING, Any, Literal, SupportsIndex, TypeAlias, cast, overload
 
-from ._file import File, os_error, stat_result
-from ._sessions import Connection, Settings
+from . import _credentials
+from ._file import READ_BUFFER_BYTES, File, Writer, os_error, stat_result
+from ._sessions import Connection, Scope, Settings, shared_connection, umask
 from ._watch import Watch
 
 if TYPE_CHECKING:
@@ -20,8 +21,6 @@ Range: TypeAlias = tuple[Path, int | None, int | None]
 
 CACHE_BYTES = 8 << 20
 CACHED_INODES = 1 << 17
-# The client reads ahead by itself, and a larger buffer would make each random read longer.
-_READ_BUFFER_BYTES = 16 << 10
 _WRITE_BUFFER_BYTES = 256 << 10
 
 
@@ -32,7 +31,7 @@ def connect(
     cached_inodes: int = CACHED_INODES,
     leases: bool = False,
 ) -> Filesystem:
-    """Open a session with the cluster, as the user of this process and with its umask.
+    """Open a session with the cluster, whose calls have the user and umask of this process.
 
     Args:
         credential: The file that `mooseng export create` has written. The default is the value of
@@ -49,35 +48,25 @@ def connect(
         OSError: The credential is damaged, or other users can read it.
         ValueError: There is no credential, or a number is negative.
     """
-    filesystem = Filesystem(settings(credential, cache_bytes, cached_inodes, leases))
-    filesystem._connection.session()
-    return filesystem
+    connection = Connection(settings(credential, cache_bytes, cached_inodes, leases))
+    connection.connect()
+    return Filesystem(connection)
 
 
 def settings(
     credential: Path | None, cache_bytes: int, cached_inodes: int, leases: bool
 ) -> Settings:
     """Check the arguments of `connect`."""
-    credential = credential or os.environ.get("MOOSENG_CREDENTIAL")
-    if not credential:
-        raise ValueError("no credential: pass the file of an export, or set MOOSENG_CREDENTIAL")
+    path = _credentials.resolve(credential)
     for name, number in ("cache_bytes", cache_bytes), ("cached_inodes", cached_inodes):
         if not isinstance(number, int) or not 0 <= number < 2**40:
             raise ValueError(f"{name} is {number!r}: pass a whole number from 0 to below 2**40")
-    # A worker may have another working directory.
-    path = os.path.abspath(os.path.expanduser(os.fsdecode(credential)))
     return Settings(path, cache_bytes, cached_inodes, bool(leases))
 
 
-_shared: dict[Settings, Filesystem] = {}
-
-
 def shared(settings: Settings) -> Filesystem:
-    """Return the one filesystem with these settings that pickles and fsspec use in this process."""
-    filesystem = _shared.get(settings)
-    if filesystem is None or filesystem._connection.is_closed:
-        filesystem = _shared[settings] = Filesystem(settings)
-    return filesystem
+    """Return a filesystem that shares its session with the others of this function."""
+    return Filesystem(shared_connection(settings))
 
 
 class Filesystem:
@@ -88,19 +77,21 @@ class Filesystem:
     the cluster has not answered in time, and the call may then have taken effect. So may a call
     that Ctrl-C has ended.
 
-    Threads can share a filesystem. A forked child and an unpickled copy open a session of their
-    own at their first call. A pickle contains the path of the credential, but not its key.
+    Threads can share a filesystem. A forked child and an unpickled copy connect at their first
+    call, which raises ConnectionError or TimeoutError if that fails. A pickle contains the path of
+    the credential, but not its key.
     """
 
-    def __init__(self, settings: Settings) -> None:
-        self._connection = Connection(settings)
-        self._session = self._connection.session
+    def __init__(self, connection: Connection) -> None:
+        self._settings = connection.settings
+        self._scope = Scope(connection)
+        self._session = self._scope.session
 
     def __repr__(self) -> str:
-        return f"<mooseng.Filesystem credential={self._connection.settings.credential!r}>"
+        return f"<mooseng.Filesystem credential={self._settings.credential!r}>"
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return shared, (self._connection.settings,)
+        return shared, (self._settings,)
 
     def __enter__(self) -> Filesystem:
         return self
@@ -154,15 +145,23 @@ class Filesystem:
         if not is_text and (encoding, errors, newline) != (None, None, None):
             raise ValueError("binary mode takes no encoding, errors or newline")
         raw_mode = mode.strip("+bt") + "b" + "+" * ("+" in letters)
-        raw = File(self._connection, os.fsdecode(path), raw_mode)
+        path = os.fsdecode(path)
+        native = self._session().open(path, raw_mode, 0 if "r" in letters else umask())
+        raw = File(self._scope, native, path, raw_mode)
+
         file: io.IOBase = raw
         if buffering != 0:
             file = buffered = _buffered(raw, buffering)
             if is_text:
                 file = io.TextIOWrapper(buffered, encoding, errors, newline, buffering == 1)
                 file.mode = mode  # type: ignore[misc]
-        self._connection.watch(file)
+        self._scope.files.add(file)
         return cast("IO[Any]", file)
+
+    def _draft(self, path: str) -> Writer:
+        """Open a file without a name, which its `_native` can publish at `path` or discard."""
+        raw = File(self._scope, self._session().draft(path, umask()), path, "wb")
+        return Writer(raw, _WRITE_BUFFER_BYTES)
 
     def read_bytes(self, path: Path, start: int | None = None, end: int | None = None) -> bytes:
         """Return the bytes of a file, or those of the slice `[start:end]`."""
@@ -200,7 +199,7 @@ class Filesystem:
         """Make `data` the content of a file, and return its length."""
         # An argument of a wrong type must not empty the file.
         with memoryview(data) as view, self.open(path, "wb", 0) as file:
-            return file.write(view)
+            return int(file.write(data if isinstance(data, bytes) else view))
 
     def stat(self, path: Path, *, follow_symlinks: bool = True) -> os.stat_result:
         """Return the attributes of a file. `st_dev` is 0, and the counts of blocks are None."""
@@ -230,15 +229,15 @@ class Filesystem:
 
     def mkdir(self, path: Path) -> None:
         """Make a directory."""
-        self._session().mkdir(os.fsdecode(path))
+        self._session().mkdir(os.fsdecode(path), umask())
 
     def makedirs(self, path: Path, *, exist_ok: bool = False) -> None:
         """Make a directory, and those above it that are missing."""
         path = os.fsdecode(path)
         if exist_ok:
-            self._session().makedirs(path)
+            self._session().makedirs(path, umask())
         else:
-            self._session().makedirs(os.path.dirname(path.rstrip("/")))
+            self._session().makedirs(os.path.dirname(path.rstrip("/")), umask())
             self.mkdir(path)
 
     def remove(self, path: Path) -> None:
@@ -259,7 +258,7 @@ class Filesystem:
 
     def copyfile(self, source: Path, target: Path) -> None:
         """Copy a file. Within one volume and storage class the two files share their bytes."""
-        self._session().copy(os.fsdecode(source), os.fsdecode(target))
+        self._session().copy(os.fsdecode(source), os.fsdecode(target), umask())
 
     def symlink(self, target: Path, link: Path) -> None:
         """Make `link` a symbolic link to `target`."""
@@ -294,9 +293,11 @@ class Filesystem:
         self._session().sync()
 
     def close(self) -> None:
-        """Close the open files, make all changes durable, and end the session."""
-        self._connection.is_closed = True
-        self._connection.end()
+        """Close the open files, make all changes durable, and end the session.
+
+        Unpickled copies share a session, which ends when the last of them is closed.
+        """
+        self._scope.close()
 
 
 class _Reader(io.BufferedReader):
@@ -304,7 +305,15 @@ class _Reader(io.BufferedReader):
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[Any, ...]:
         raw = cast(File, self.raw)
-        return _reopen, (raw._connection.settings, raw.name, raw._inode, self.tell()), vars(self)
+        settings = raw._scope.connection.settings
+        return _reopen, (settings, raw.name, raw._inode, self.tell()), vars(self)
+
+    def close(self) -> None:
+        try:
+            super().close()
+        except RuntimeError:
+            # A signal handler has interrupted a read, which holds the lock of the buffer.
+            self.raw.close()
 
 
 def _reopen(settings: Settings, path: str, inode: int, position: int) -> io.BufferedReader:
@@ -315,11 +324,7 @@ def _reopen(settings: Settings, path: str, inode: int, position: int) -> io.Buff
     return file
 
 
-def _buffered(
-    raw: File, buffering: int
-) -> io.BufferedReader | io.BufferedWriter | io.BufferedRandom:
-    usual = _READ_BUFFER_BYTES if raw.readable() else _WRITE_BUFFER_BYTES
-    size = buffering if buffering > 1 else usual
-    if not raw.writable():
-        return _Reader(raw, size)
-    return io.BufferedRandom(raw, size) if raw.readable() else io.BufferedWriter(raw, size)
+def _buffered(raw: File, buffering: int) -> Writer | _Reader:
+    if raw.writable():
+        return Writer(raw, buffering if buffering > 1 else _WRITE_BUFFER_BYTES)
+    return _Reader(raw, buffering if buffering > 1 else READ_BUFFER_BYTES)

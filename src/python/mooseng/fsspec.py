@@ -5,6 +5,7 @@ It uses none of fsspec's caches, because the client's own caches follow other cl
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import errno
 import functools
@@ -13,21 +14,57 @@ import io
 import os
 import posixpath
 import stat
-import uuid
 from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
 from fsspec import AbstractFileSystem
+from fsspec.callbacks import DEFAULT_CALLBACK
+from fsspec.compression import compr
+from fsspec.config import apply_config
+from fsspec.core import get_compression
 from fsspec.utils import stringify_path
 
-from ._file import os_error
-from ._filesystem import CACHE_BYTES, CACHED_INODES, Filesystem, Path, settings, shared
+from . import _credentials
+from ._file import Writer, os_error
+from ._filesystem import CACHE_BYTES, CACHED_INODES, Filesystem, Path, settings
+from ._moving import move
+from ._sessions import shared_connection
 
 T = TypeVar("T")
 
+# Version 0.5.0 of this package, and its masters, can leave such files when a program is killed.
+_DRAFT_PREFIX = ".mooseng-draft-"
+_DEFAULTS = {
+    "auto_mkdir": True,
+    "cache_bytes": CACHE_BYTES,
+    "cached_inodes": CACHED_INODES,
+    "leases": False,
+}
 
-class MooseNGFileSystem(AbstractFileSystem):
+
+class _CachedByCredential(type(AbstractFileSystem)):  # type: ignore[misc]
+    """Makes the credential part of the key in fsspec's instance cache, and of pickles.
+
+    A transaction covers the files that libraries open by URL, because they get the same instance.
+    """
+
+    def __call__(cls, credential: Path | None = None, **options: Any) -> Any:
+        options = {**_DEFAULTS, **apply_config(cls, options)}
+        options["credential"] = _credentials.resolve(credential or options.get("credential"))
+        options = dict(sorted(options.items()))
+
+        backend = super().__call__(**options)
+        if backend._connection is not shared_connection(backend._connection.settings):
+            # The file has been replaced by another credential.
+            cls._cache.pop(backend._fs_token, None)
+            backend = super().__call__(**options)
+        return backend
+
+
+class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
     """The files of one export, for fsspec. All instances with the same settings share a session.
+
+    The first call connects, and raises ConnectionError or TimeoutError if that fails.
 
     Args:
         credential: The file of an export. The default is the value of MOOSENG_CREDENTIAL.
@@ -37,8 +74,6 @@ class MooseNGFileSystem(AbstractFileSystem):
 
     protocol = "mooseng"
     root_marker = "/"
-    # A cached instance would outlive a change of MOOSENG_CREDENTIAL, and a new one costs nothing.
-    cachable = False
 
     def __init__(
         self,
@@ -52,12 +87,16 @@ class MooseNGFileSystem(AbstractFileSystem):
     ) -> None:
         super().__init__(**kwargs)
         self.auto_mkdir = auto_mkdir
-        self._settings = settings(credential, cache_bytes, cached_inodes, leases)
+        chosen = settings(credential, cache_bytes, cached_inodes, leases)
+        self._connection = shared_connection(chosen)
+        self._files = Filesystem(self._connection)
 
     @property
     def files(self) -> Filesystem:
         """The same files with the methods of `mooseng.Filesystem`."""
-        return shared(self._settings)
+        if self._files._scope.is_closed:
+            self._files = Filesystem(self._connection)
+        return self._files
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
@@ -94,7 +133,7 @@ class MooseNGFileSystem(AbstractFileSystem):
             if is_link and stat.S_ISREG((target := self.files.stat(path)).st_mode):
                 found = target
         except OSError as error:
-            if error.errno == errno.EIO:
+            if _is_unknown(error):
                 raise
         return self._describe(path, found, is_link)
 
@@ -103,19 +142,25 @@ class MooseNGFileSystem(AbstractFileSystem):
         path = self._strip_protocol(path)
         try:
             if not detail:
-                return [posixpath.join(path, name) for name in sorted(self.files.listdir(path))]
-            entries = sorted(self.files.listdir_stat(path).items())
+                names = filter(_is_listed, self.files.listdir(path))
+                return [posixpath.join(path, name) for name in sorted(names)]
+            entries = self.files.listdir_stat(path)
         except NotADirectoryError:
             info = self.info(path)
             return [info if detail else path]
-        return [self._entry(posixpath.join(path, name), found) for name, found in entries]
+        names = filter(_is_listed, entries)
+        return [self._entry(posixpath.join(path, name), entries[name]) for name in sorted(names)]
 
-    # fsspec's own versions of the next four methods take every error for a missing file. A data set
+    # fsspec's own versions of the next five methods take every error for a missing file. A data set
     # would then silently lack files while the cluster does not answer.
 
     def exists(self, path: str, **kwargs: Any) -> bool:
         """Return whether the path exists. Raise OSError if that is unknown."""
         return self.files.exists(self._strip_protocol(path))
+
+    def lexists(self, path: str, **kwargs: Any) -> bool:
+        """Return whether the name exists, also as a broken symbolic link."""
+        return self._own_mode(self._strip_protocol(path)) is not None
 
     def isdir(self, path: str) -> bool:
         """Return whether the path is a directory. Raise OSError if that is unknown."""
@@ -133,14 +178,29 @@ class MooseNGFileSystem(AbstractFileSystem):
         on_error: str | Callable[[OSError], None] | None = None,
         **kwargs: Any,
     ) -> Iterator[Any]:
-        """Walk a tree. By default only missing and forbidden directories are left out."""
-        yield from super().walk(path, maxdepth, topdown, on_error or _raise_if_unknown, **kwargs)
+        """Walk a tree. Only missing and forbidden directories are ever omitted."""
+        on_error = _raise_if_unknown if on_error in (None, "omit") else on_error
+        yield from super().walk(path, maxdepth, topdown, on_error, **kwargs)
+
+    def _own_mode(self, path: str) -> int | None:
+        try:
+            return self.files.stat(path, follow_symlinks=False).st_mode
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+
+    def _is_real_dir(self, path: str) -> bool:
+        return stat.S_ISDIR(self._own_mode(path) or 0)
 
     def _type(self, path: str) -> str | None:
         try:
             return str(self.info(path)["type"])
         except (FileNotFoundError, NotADirectoryError):
             return None
+
+    def created(self, path: str) -> datetime.datetime:
+        """Return the time at which the file was created."""
+        time_ns = self.files._session().created(self._strip_protocol(path))
+        return datetime.datetime.fromtimestamp(time_ns / 10**9, datetime.timezone.utc)
 
     def modified(self, path: str) -> datetime.datetime:
         """Return the time of the last change of the content."""
@@ -159,7 +219,7 @@ class MooseNGFileSystem(AbstractFileSystem):
         """Open a file. The exit of the interpreter also flushes fsspec's wrapper for text."""
         file = super().open(*args, **kwargs)
         if isinstance(file, io.TextIOWrapper):
-            self.files._connection.watch(file)
+            self.files._scope.files.add(file)
         return file
 
     def _open(
@@ -179,16 +239,49 @@ class MooseNGFileSystem(AbstractFileSystem):
             file.size = file.raw.stat().st_size
         elif autocommit:
             file = self._with_parents(path, lambda: files.open(path, mode))
-        elif "w" in mode:
-            draft = posixpath.join(posixpath.dirname(path), f".mooseng-draft-{uuid.uuid4().hex}")
-            file = self._with_parents(draft, lambda: files.open(draft, mode))
-            file.commit = functools.partial(_after_close, file, files.rename, draft, path)
-            file.discard = functools.partial(_after_close, file, files.remove, draft)
+        elif "a" not in mode:
+            file = self._draft(path, is_new="x" in mode)
         else:
             raise ValueError(f"{path}: a transaction can only replace files: use the mode 'wb'")
         file.fs = self
         file.path = path
         return file
+
+    def _draft(self, path: str, is_new: bool) -> Any:
+        """Open a file that gets its name by `commit`, and leaves nothing behind before that."""
+        if is_new and self._own_mode(path) is not None:
+            raise os_error(errno.EEXIST, path)
+        file: Any = self._with_parents(path, lambda: self.files._draft(path))
+        file.commit = functools.partial(file._native.publish, is_new)
+        file.discard = file._native.discard
+        return file
+
+    @contextlib.contextmanager
+    def _replacing(self, path: str, mode: str) -> Iterator[Writer]:
+        """Open a file for its whole content, which replaces the old one in one step if it can."""
+        is_new = mode == "create"
+        draft = None
+        try:
+            draft = self._draft(path, is_new)
+        except PermissionError:
+            # A file may be writable although its directory is not.
+            if self._intrans:
+                raise
+        if draft is None:
+            with self.open(path, "xb" if is_new else "wb") as file:
+                yield file
+            return
+
+        try:
+            yield draft
+            if self._intrans:
+                draft.close()
+                self.transaction.files.append(draft)
+            else:
+                draft.commit()
+        except BaseException:
+            draft.discard()
+            raise
 
     def cat_file(
         self, path: str, start: int | None = None, end: int | None = None, **kwargs: Any
@@ -228,20 +321,47 @@ class MooseNGFileSystem(AbstractFileSystem):
                 continue
             if isinstance(result, OSError) and on_error == "raise":
                 raise result
+            if isinstance(result, OSError) and on_error != "return":
+                _raise_if_unknown(result)
             if isinstance(result, bytes) or on_error == "return":
                 found[one] = result
         return found
 
     def pipe_file(self, path: str, value: Any, mode: str = "overwrite", **kwargs: Any) -> None:
-        """Make `value` the content of a file. With `mode="create"` the file must be new."""
-        with memoryview(value) as view, self.open(path, "xb" if mode == "create" else "wb") as file:
-            file.write(view)
+        """Replace a file with `value`, in one step. With `mode="create"` it must be new."""
+        with memoryview(value) as view, self._replacing(self._strip_protocol(path), mode) as file:
+            file.write(value if isinstance(value, bytes) else view)
+
+    def put_file(
+        self,
+        lpath: str,
+        rpath: str,
+        callback: Any = DEFAULT_CALLBACK,
+        mode: str = "overwrite",
+        **kwargs: Any,
+    ) -> None:
+        """Replace a file with a local one, in one step. With `mode="create"` it must be new."""
+        path = self._strip_protocol(rpath)
+        if os.path.isdir(lpath):
+            return self.makedirs(path, exist_ok=mode != "create")
+
+        compress = compr[get_compression(path, kwargs.get("compression"))]
+        with open(lpath, "rb") as local:
+            callback.set_size(os.fstat(local.fileno()).st_size)
+            if not self.auto_mkdir:
+                self.makedirs(posixpath.dirname(path), exist_ok=True)
+            with self._replacing(path, mode) as file:
+                target = compress(file, mode="w")
+                while piece := local.read(self.blocksize):
+                    target.write(piece)
+                    callback.relative_update(len(piece))
+                target.close()
 
     def touch(self, path: str, truncate: bool = True, **kwargs: Any) -> None:
         """Make an empty file. Without `truncate` an existing file only gets new times."""
         path = self._strip_protocol(path)
         if truncate:
-            self.pipe_file(path, b"")
+            self.open(path, "wb").close()
         else:
             self._with_parents(path, lambda: self.files.touch(path))
 
@@ -261,11 +381,12 @@ class MooseNGFileSystem(AbstractFileSystem):
         """Remove a file or a symbolic link."""
         self.files.remove(self._strip_protocol(path))
 
-    def _matches(self, path: str | list[str]) -> list[str]:
+    def _matches(self, path: str | list[str], maxdepth: int | None = None) -> list[str]:
         """The paths of a list or a pattern. An existing name is no pattern, even with a `[`."""
         found: list[str] = []
         for one in self._strip_protocol(path if isinstance(path, list) else [path]):
-            found += self.glob(one) if glob.has_magic(one) and not self.exists(one) else [one]
+            is_pattern = glob.has_magic(one) and not self.lexists(one)
+            found += self.glob(one, maxdepth) if is_pattern else [one]
         if path and not found:
             raise os_error(errno.ENOENT, str(path))
         return found
@@ -273,17 +394,40 @@ class MooseNGFileSystem(AbstractFileSystem):
     def rm(
         self, path: str | list[str], recursive: bool = False, maxdepth: int | None = None
     ) -> None:
-        """Remove files, and with `recursive` trees. Symbolic links are not followed."""
-        if maxdepth is not None:
-            raise ValueError("rm takes no maxdepth: name the files by a pattern")
+        """Remove files, and with `recursive` trees. Symbolic links are not followed.
+
+        With `maxdepth` the files below that depth stay, and so do their directories.
+        """
+        if maxdepth is not None and maxdepth < 1:
+            raise ValueError("maxdepth must be at least 1")
+        if maxdepth is not None and isinstance(path, list):
+            for one in path:
+                self.rm(one, recursive, maxdepth)
+            return
+
+        matches = self._matches(path, maxdepth)
+        if maxdepth is not None and matches != [self._strip_protocol(path)]:
+            # The pattern has taken the first level, or with `**` all of them.
+            maxdepth = 0 if "**" in str(path) else maxdepth - 1
         # A pattern may also match names inside a directory that it matches.
-        for one in sorted(set(self._matches(path)), reverse=True):
+        for one in sorted(set(matches), reverse=True):
             try:
                 self.files.remove(one)
             except IsADirectoryError:
                 if not recursive:
                     raise
-                self.files.rmtree(one)
+                self._remove_tree(one, maxdepth)
+
+    def _remove_tree(self, path: str, depth: int | None) -> None:
+        if depth is None:
+            return self.files.rmtree(path)
+        for name, found in self.files.listdir_stat(path).items() if depth > 0 else ():
+            if stat.S_ISDIR(found.st_mode):
+                self._remove_tree(posixpath.join(path, name), depth - 1)
+            else:
+                self.files.remove(posixpath.join(path, name))
+        if not self.files.listdir(path):
+            self.files.rmdir(path)
 
     def cp_file(self, path1: str, path2: str, **kwargs: Any) -> None:
         """Clone a file. For a directory, make an empty one."""
@@ -293,41 +437,90 @@ class MooseNGFileSystem(AbstractFileSystem):
         else:
             self._with_parents(target, lambda: self.files.copyfile(source, target))
 
-    def mv(self, path1: str | list[str], path2: str | list[str], **kwargs: Any) -> None:
-        """Rename files or trees, each in one step. They move into `path2` if it is a directory."""
-        if kwargs.get("maxdepth") is not None:
-            raise ValueError("mv takes no maxdepth: name the files by a pattern")
-        if isinstance(path2, list):
-            sources, targets = self._strip_protocol(path1), self._strip_protocol(path2)
-        else:
-            sources, target = self._matches(path1), self._strip_protocol(path2)
-            if sources == [target]:
-                return
-            is_one = sources == [self._strip_protocol(path1)]
-            if is_one and not stringify_path(path2).endswith("/") and not self.isdir(target):
-                targets = [target]
-            else:
-                targets = [posixpath.join(target, posixpath.basename(one)) for one in sources]
-        if len(set(targets)) < len(targets):
-            raise ValueError(f"{path2}: mv would give several files one name: name each target")
-        for source, target in list(zip(sources, targets, strict=True)):
-            self._rename(source, target)
+    def mv(
+        self,
+        path1: str | list[str],
+        path2: str | list[str],
+        recursive: bool = False,
+        maxdepth: int | None = None,
+        **kwargs: Any,
+    ) -> None:
+        """Move files or trees. They move into `path2` if that is a directory.
 
-    def _rename(self, source: str, target: str) -> None:
-        # A missing source must not leave new directories behind.
-        self.files.stat(source, follow_symlinks=False)
-        self._with_parents(target, lambda: self.files.rename(source, target))
+        The matches of a pattern keep their paths below their common directory, as with `cp`.
+        Directories of one name are merged. Within a volume each move is a rename.
+        """
+        if maxdepth is not None:
+            raise ValueError("mv takes no maxdepth: name the files by a pattern")
+        merges = True
+        if isinstance(path2, list):
+            pairs = list(zip(self._strip_protocol(path1), self._strip_protocol(path2), strict=True))
+        elif isinstance(path1, list):
+            into = self._strip_protocol(path2)
+            sources = _topmost(self._matches(path1))
+            pairs = [(one, posixpath.join(into, posixpath.basename(one))) for one in sources]
+        elif (matches := self._matches(path1)) == [self._strip_protocol(path1)]:
+            pairs = [(matches[0], self._target_of(path1, path2))]
+            # Back ends disagree on where the content of `source/` would go in that case.
+            merges = not stringify_path(path1).endswith("/")
+        else:
+            pairs = self._targets_of_matches(matches, self._strip_protocol(path2), recursive)
+
+        targets = {target for _, target in pairs}
+        moved = {source for source, target in pairs if source != target}
+        if len(targets) < len(pairs) or (not isinstance(path2, list) and targets & moved):
+            raise ValueError(f"{path2}: mv would give several files one name: name each target")
+        for source, target in pairs:
+            # A missing source must not leave new directories behind.
+            self.files.stat(source, follow_symlinks=False)
+            if source != target:
+                step = functools.partial(move, self.files, source, target, merges=merges)
+                self._with_parents(target, step)
+
+    def _target_of(self, path1: str, path2: str) -> str:
+        source, target = self._strip_protocol([path1, path2])
+        has_slash1, has_slash2 = (stringify_path(one).endswith("/") for one in (path1, path2))
+        if source != target and (self.isdir(target) or (has_slash2 and not has_slash1)):
+            target = posixpath.join(target, posixpath.basename(source))
+        return str(target)
+
+    def _targets_of_matches(
+        self, matches: list[str], into: str, recursive: bool
+    ) -> list[tuple[str, str]]:
+        sources = _topmost(matches)
+        top = posixpath.commonpath(sources)
+        if len(matches) == 1 and not (recursive and self._is_real_dir(top) and self.ls(top)):
+            top = posixpath.dirname(top)
+        relative = (posixpath.relpath(one, top) for one in sources)
+        targets = (into if one == "." else posixpath.join(into, one) for one in relative)
+        return list(zip(sources, targets, strict=True))
 
     def chmod(self, path: str, mode: int) -> None:
         """Set the permission bits."""
         self.files.chmod(self._strip_protocol(path), mode)
 
 
-def _after_close(file: Any, step: Callable[..., None], *paths: str) -> None:
-    file.close()
-    step(*paths)
+def _topmost(paths: list[str]) -> list[str]:
+    """Return the paths that lie below none of the others."""
+    all_paths = dict.fromkeys(paths)
+
+    def is_below(path: str) -> bool:
+        parent = posixpath.dirname(path)
+        return parent != path and (parent in all_paths or is_below(parent))
+
+    return [path for path in all_paths if not is_below(path)]
+
+
+def _is_listed(name: str) -> bool:
+    return not name.startswith(_DRAFT_PREFIX)
+
+
+def _is_unknown(error: OSError) -> bool:
+    """Return whether the error leaves open if the path exists."""
+    answers = errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.EACCES, errno.EPERM, errno.ELOOP
+    return isinstance(error, ConnectionError) or error.errno not in (*answers, errno.ENXIO)
 
 
 def _raise_if_unknown(error: OSError) -> None:
-    if not isinstance(error, FileNotFoundError | NotADirectoryError | PermissionError):
+    if _is_unknown(error):
         raise error

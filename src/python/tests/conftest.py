@@ -1,10 +1,13 @@
 """One real cluster with a mount for all tests. MOOSENG_TEST_BINARIES names its programs."""
 
+import contextlib
 import dataclasses
 import json
 import os
+import signal
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 import uuid
@@ -18,6 +21,7 @@ import mooseng
 
 PROGRAM = Path(os.environ["MOOSENG_TEST_BINARIES"]) / "mooseng"
 PORTS = 16
+os.environ["HYPOTHESIS_STORAGE_DIRECTORY"] = tempfile.gettempdir() + "/mooseng-hypothesis"
 
 
 @dataclasses.dataclass
@@ -30,6 +34,16 @@ class Cluster:
     def admin(self, *words: str | Path) -> Any:
         command = [PROGRAM, "--masters", f"127.0.0.1:{self.port}", "--json", *words]
         return json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
+
+    @contextlib.contextmanager
+    def stopped(self) -> Iterator[None]:
+        """No daemon answers, and neither does the mount."""
+        self.process.send_signal(signal.SIGSTOP)
+        try:
+            os.waitid(os.P_PID, self.process.pid, os.WSTOPPED)
+            yield
+        finally:
+            self.process.send_signal(signal.SIGCONT)
 
 
 @dataclasses.dataclass
@@ -70,14 +84,19 @@ def cluster() -> Iterator[Cluster]:
                 process.terminate()
 
 
-@pytest.fixture
-def export(cluster: Cluster) -> Export:
+def new_export(cluster: Cluster, *options: str) -> Export:
     """A new volume with its export."""
     name = uuid.uuid4().hex
     credential = cluster.work / f"{name}.credential"
     cluster.admin("volume", "create", f"/{name}", "--owner", f"{os.getuid()}:{os.getgid()}")
-    cluster.admin("export", "create", name, "--volume", f"/{name}", "--root", "--out", credential)
+    rights = options or ["--root"]
+    cluster.admin("export", "create", name, "--volume", f"/{name}", *rights, "--out", credential)
     return Export(name, credential, cluster.mount / name)
+
+
+@pytest.fixture
+def export(cluster: Cluster) -> Export:
+    return new_export(cluster)
 
 
 @pytest.fixture
@@ -94,3 +113,28 @@ def urls(export: Export, monkeypatch: pytest.MonkeyPatch) -> Iterator[Export]:
     monkeypatch.setenv("MOOSENG_CREDENTIAL", str(export.credential))
     yield export
     MooseNGFileSystem().files.close()
+
+
+@pytest.fixture
+def fs(urls: Export) -> Any:
+    """The back end of fsspec."""
+    import fsspec
+
+    return fsspec.filesystem("mooseng")
+
+
+def start(program: str) -> subprocess.Popen[str]:
+    """Runs a program that has `fs`, the back end of fsspec, and pipes for text."""
+    whole = f"import fsspec, mooseng, os, signal\nfs = fsspec.filesystem('mooseng')\n{program}"
+    pipes: Any = dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.PIPE)
+    return subprocess.Popen([sys.executable, "-I", "-u", "-c", whole], text=True, **pipes)
+
+
+def output_of(process: subprocess.Popen[str]) -> str:
+    """Waits for a program that must succeed."""
+    try:
+        output, errors = process.communicate(timeout=60)
+    finally:
+        process.kill()
+    assert (process.returncode, errors) == (0, "")
+    return output

@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import os
 import pickle
 import random
 from typing import Any
@@ -46,11 +47,6 @@ class TestOpen(abstract.AbstractOpenTests, Fixtures):
     pass
 
 
-@pytest.fixture
-def fs(urls: Export) -> Any:
-    return fsspec.filesystem("mooseng")
-
-
 def test_mv_renames(fs: Any) -> None:
     fs.pipe({"tree/a": b"a", "tree/b[1]": b"b", "tree/c": b"c"})
     inode = fs.info("tree/a")["ino"]
@@ -62,6 +58,73 @@ def test_mv_renames(fs: Any) -> None:
     with pytest.raises(FileNotFoundError):
         fs.mv("none", "nowhere/none")
     assert not fs.exists("nowhere")
+
+
+TREE = {"s/a.csv": b"a", "s/p/b.csv": b"b", "d/b.csv": b"other", "d/p/c.csv": b"c"}
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "moved"),
+    [
+        ("s/**/*.csv", "d/", ["d/a.csv", "d/p/b.csv"]),
+        ("s/*", "d/", ["d/a.csv", "d/p/b.csv"]),
+        ("s/**", "n/", ["n/a.csv", "n/p/b.csv"]),
+        ("s/**", "/", ["a.csv", "p/b.csv"]),
+        ("s/", "n/", ["n/a.csv", "n/p/b.csv"]),
+        ("s", "n/", ["n/s/a.csv", "n/s/p/b.csv"]),
+        ("s/p", "d", ["s/a.csv", "d/p/b.csv"]),
+    ],
+)
+def test_mv_keeps_the_tree(fs: Any, source: str, target: str, moved: list[str]) -> None:
+    fs.pipe(TREE)
+    fs.mv(source, target, True)
+    right = {moved[0]: b"a", moved[1]: b"b", "d/b.csv": b"other", "d/p/c.csv": b"c"}
+    assert fs.cat(fs.find("/")) == {f"/{path}": data for path, data in right.items()}
+
+
+def test_mv_replaces_none_of_its_sources(fs: Any) -> None:
+    tree = {"/s/b": b"1", "/s/p/b": b"2", "/a/a/x": b"3", "/a/a/a/x": b"4"}
+    fs.pipe(tree)
+    with pytest.raises(ValueError, match="one name"):
+        fs.mv("s/**/b", "s/p/")
+    with pytest.raises(OSError):
+        fs.mv("a/a", "/")
+    assert fs.cat(fs.find("/")) == tree
+
+
+def test_mv_enters_another_volume(fs: Any, cluster: Cluster, urls: Export) -> None:
+    cluster.admin("volume", "create", f"/{urls.name}/inner")
+    fs.pipe(TREE)
+    fs.files.symlink("a.csv", "s/link")
+    os.setxattr(urls.mount / "s/a.csv", "user.k", b"v")
+    fs.chmod("s/a.csv", 0o640)
+    before = fs.info("s/a.csv")
+
+    fs.mv("s", "inner")
+    fs.mv("d/b.csv", "inner/x")
+    after = fs.info("inner/s/a.csv")
+    assert (after["mode"], after["mtime"]) == (before["mode"], before["mtime"])
+    assert os.getxattr(urls.mount / "inner/s/a.csv", "user.k") == b"v"
+    assert fs.files.readlink("inner/s/link") == "a.csv"
+    assert (fs.cat("inner/s/p/b.csv"), fs.cat("inner/x")) == (b"b", b"other")
+    assert not fs.exists("s") and not fs.exists("d/b.csv")
+
+
+def test_rm_keeps_what_lies_below_maxdepth(fs: Any) -> None:
+    fs.pipe(TREE)
+    fs.rm("s", recursive=True, maxdepth=1)
+    fs.rm("d/*", recursive=True, maxdepth=1)
+    assert fs.find("/") == ["/d/p/c.csv", "/s/p/b.csv"]
+    fs.rm(["s", "d/p"], recursive=True, maxdepth=2)
+    assert fs.find("/", withdirs=True) == ["/", "/d"]
+
+
+def test_created_outlasts_a_write(fs: Any) -> None:
+    fs.touch("f")
+    created = fs.created("f")
+    with fs.open("f", "ab") as file:
+        file.write(b"later")
+    assert created == fs.created("f") < fs.modified("f")
 
 
 def test_cp_clones(fs: Any, cluster: Cluster) -> None:
@@ -148,7 +211,10 @@ def test_a_file_for_reading_can_be_pickled(fs: Any) -> None:
 
 def test_a_revoked_export_does_not_look_empty(fs: Any, cluster: Cluster, urls: Export) -> None:
     fs.pipe("d/a", b"a")
+    assert fs.find("d") == ["/d/a"]
     cluster.admin("export", "remove", urls.name)
+    with contextlib.suppress(OSError):
+        assert fs.find("d") == ["/d/a"]
     for call in fs.exists, fs.isdir, fs.find, fs.glob:
         with pytest.raises(OSError):
             call("never/seen/*")

@@ -1,9 +1,9 @@
 """Libraries write through fsspec what the mount reads, and the other way round."""
 
+import io
 from collections.abc import Callable
 from pathlib import Path
 
-import dask.dataframe
 import fsspec
 import numpy
 import pandas
@@ -11,8 +11,6 @@ import pyarrow
 import pyarrow.dataset
 import pyarrow.parquet
 import pytest
-import xarray
-import zarr
 from conftest import Export
 
 import mooseng
@@ -38,6 +36,18 @@ def test_pandas(places: Places, suffix: str) -> None:
     assert getattr(pandas, f"read_{kind}")(read)[["number", "part"]].equals(FRAME)
 
 
+def test_pandas_writes_into_an_open_file(
+    files: mooseng.Filesystem, export: Export, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with files.open("t.parquet", "wb") as file:
+        # pandas up to 3.0 opens the name of such a file on the local disk.
+        assert isinstance(file, io.BufferedIOBase) and not isinstance(file, io.BufferedWriter)
+        FRAME.to_parquet(file)
+    assert pandas.read_parquet(export.mount / "t.parquet").equals(FRAME)
+    assert not (tmp_path / "t.parquet").exists()
+
+
 def test_pyarrow(places: Places) -> None:
     (writer, written), (reader, read) = map(fsspec.url_to_fs, places)
     table = pyarrow.Table.from_pandas(FRAME)
@@ -47,6 +57,7 @@ def test_pyarrow(places: Places) -> None:
 
 
 def test_zarr(places: Places) -> None:
+    zarr = pytest.importorskip("zarr")
     square = NUMBERS.reshape(200, 200)
     zarr.create_array(places[0], data=square, chunks=(20, 50), shards=(100, 100))
     found = zarr.open_array(places[1], mode="r")
@@ -55,6 +66,7 @@ def test_zarr(places: Places) -> None:
 
 @pytest.mark.filterwarnings("ignore:Consolidated metadata")
 def test_xarray(places: Places) -> None:
+    xarray = pytest.importorskip("xarray")
     data = xarray.Dataset({"number": ("x", NUMBERS)}).chunk(x=5000)
     for _ in range(2):
         data.to_zarr(places[0], mode="w")
@@ -62,15 +74,16 @@ def test_xarray(places: Places) -> None:
 
 
 def test_dask_with_processes(places: Places) -> None:
-    dask.dataframe.from_pandas(FRAME, npartitions=4).to_parquet(places[0])
-    found = dask.dataframe.read_parquet(places[1]).compute(scheduler="processes", num_workers=2)
+    dataframe = pytest.importorskip("dask.dataframe")
+    dataframe.from_pandas(FRAME, npartitions=4).to_parquet(places[0])
+    found = dataframe.read_parquet(places[1]).compute(scheduler="processes", num_workers=2)
     assert found.equals(FRAME)
 
 
 def test_datasets(places: Places, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HF_HUB_OFFLINE", "1")
     monkeypatch.setenv("HF_HOME", str(tmp_path))
-    import datasets
+    datasets = pytest.importorskip("datasets")
 
     written, read = places
     data = datasets.Dataset.from_pandas(FRAME)

@@ -188,3 +188,38 @@ fsspec.filesystem('mooseng').touch('b')"""
     with subprocess.Popen([sys.executable, "-I", "-c", program]) as process:
         assert process.wait() == 0
     assert sorted(files.listdir()) == ["a", "b"] and sessions_of(cluster, {process.pid}) == []
+
+
+def save_later(files: mooseng.Filesystem, how: str) -> None:
+    """Returns while a thread still writes."""
+    opened = None if how == "connects late" else files.open("f", "wb")
+
+    def save() -> None:
+        time.sleep(0.2)
+        file = opened or files.open("f", "wb")
+        KEPT.append(file)
+        for number in range(10):
+            file.write(content(number))
+            time.sleep(0.01)
+
+    if how == "executor":
+        KEPT.append(pool := ThreadPoolExecutor())
+        pool.submit(save)
+    else:
+        threading.Thread(target=save).start()
+
+
+KEPT: list[object] = []
+
+
+@pytest.mark.parametrize("how", ["thread", "executor", "connects late"])
+@pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
+def test_a_worker_keeps_the_files_of_its_threads(
+    files: mooseng.Filesystem, cluster: Cluster, method: str, how: str
+) -> None:
+    worker = multiprocessing.get_context(method).Process(target=save_later, args=(files, how))
+    worker.start()
+    worker.join(60)
+    assert worker.exitcode == 0
+    assert files.read_bytes("f") == b"".join(map(content, range(10)))
+    assert sessions_of(cluster, {worker.pid or 0}) == []

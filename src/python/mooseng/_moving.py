@@ -1,0 +1,88 @@
+"""Moves files and trees: by a rename where that works, and otherwise as `mv` does."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import posixpath
+import stat
+
+from ._filesystem import Filesystem
+
+
+def move(files: Filesystem, source: str, target: str, *, merges: bool) -> None:
+    """Give `source` the name `target`. With `merges` a directory can join one that is not empty."""
+    try:
+        files.rename(source, target)
+    except OSError as error:
+        # No rename replaces the root of an export or a volume.
+        is_root = error.errno == errno.EBUSY and files.exists(target)
+        is_occupied = is_root or error.errno in (errno.ENOTEMPTY, errno.EEXIST)
+        if error.errno == errno.EXDEV:
+            _move_to_other_volume(files, source, target, merges=merges)
+        elif is_occupied and merges and _can_merge(files, source, target):
+            _merge(files, source, target)
+        else:
+            raise
+
+
+def _can_merge(files: Filesystem, source: str, target: str) -> bool:
+    """A tree that moves up must not land on the way to itself, where it would replace its files."""
+    above = target.rstrip("/") + "/"
+    first_step = source.removeprefix(above).partition("/")[0]
+    return not source.startswith(above) or first_step not in files.listdir(source)
+
+
+def _merge(files: Filesystem, source: str, target: str) -> None:
+    for name in files.listdir(source):
+        move(files, posixpath.join(source, name), posixpath.join(target, name), merges=True)
+    files.rmdir(source)
+
+
+def _move_to_other_volume(files: Filesystem, source: str, target: str, *, merges: bool) -> None:
+    is_dir = stat.S_ISDIR(files.stat(source, follow_symlinks=False).st_mode)
+    if is_dir and target.startswith(source + "/"):
+        raise OSError(errno.EINVAL, "a directory cannot move into itself", source, None, target)
+    if is_dir and files.exists(target) and files.listdir(target):
+        if not (merges and _can_merge(files, source, target)):
+            raise OSError(errno.ENOTEMPTY, "Directory not empty", source, None, target)
+        return _merge(files, source, target)
+
+    copied = _copy_tree(files, source, target)
+    # The originals go only when their copies are durable. Files that came meanwhile stay.
+    files.sync()
+    for path, was_dir in copied:
+        (files.rmdir if was_dir else files.remove)(path)
+
+
+def _copy_tree(files: Filesystem, source: str, target: str) -> list[tuple[str, bool]]:
+    """Return each copied path after those below it, and whether it is a directory."""
+    mode = files.stat(source, follow_symlinks=False).st_mode
+    copied = []
+    if stat.S_ISLNK(mode):
+        with contextlib.suppress(FileNotFoundError):
+            files.remove(target)
+        files.symlink(files.readlink(source), target)
+        return [(source, False)]
+
+    if stat.S_ISDIR(mode):
+        if not files.exists(target):
+            files.mkdir(target)
+        for name in files.listdir(source):
+            copied += _copy_tree(files, posixpath.join(source, name), posixpath.join(target, name))
+    else:
+        _copy_file(files, source, target)
+    files._session().copystat(source, target)
+    return [*copied, (source, stat.S_ISDIR(mode))]
+
+
+def _copy_file(files: Filesystem, source: str, target: str) -> None:
+    """As after a rename, readers never find a part of the file."""
+    draft = files._draft(target)
+    try:
+        with files.open(source, "rb", 0) as original:
+            while piece := original.read(4 << 20):
+                draft.write(piece)
+        draft._native.publish(False)
+    finally:
+        draft._native.discard()

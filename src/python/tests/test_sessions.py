@@ -1,0 +1,113 @@
+"""Which session and which user a call gets, and what a failure to connect looks like."""
+
+import gc
+import os
+import pickle
+import shutil
+import stat
+from pathlib import Path
+from typing import Any
+
+import fsspec
+import pytest
+from conftest import Cluster, Export, new_export, output_of, start
+
+import mooseng
+
+
+def own_sessions(cluster: Cluster, export: Export) -> int:
+    own = [one for one in cluster.admin("mounts") if one["host"].endswith(f":{os.getpid()}")]
+    return sum(one["export"] == export.name for one in own)
+
+
+@pytest.mark.parametrize("fault", ["missing", "below a file", "directory", "damaged", "revoked"])
+def test_a_failure_to_connect_is_no_missing_file(
+    cluster: Cluster, export: Export, tmp_path: Path, fault: str
+) -> None:
+    (tmp_path / "damaged").write_text("text")
+    paths = {"below a file": tmp_path / "damaged/x", "directory": tmp_path}
+    credential = {**paths, "revoked": export.credential}.get(fault, tmp_path / fault)
+    cluster.admin("export", "remove", export.name)
+
+    fs = fsspec.filesystem("mooseng", credential=credential)
+    files = pickle.loads(pickle.dumps(fs.files))
+    mapper = fs.get_mapper("/d")
+    calls = [fs.exists, fs.lexists, fs.isdir, fs.isfile, fs.find, fs.glob, fs.du, files.exists]
+    calls += [mapper.get, mapper.__contains__, lambda key: mapper.getitems([key], on_error="omit")]
+    calls += [lambda path: list(fs.walk(path, on_error="omit"))]
+    for call in calls:
+        with pytest.raises(ConnectionError, match=credential.name):
+            call("f")
+
+
+def test_a_transaction_covers_urls(fs: Any, urls: Export) -> None:
+    fs.pipe("t", b"old")
+    for options in {}, {"credential": os.path.relpath(urls.credential), "leases": False}:
+        with pytest.raises(KeyError), fs.transaction:
+            with fsspec.open("mooseng://t", "w", **options) as file:
+                file.write("half")
+            raise KeyError
+        assert fs.cat("t") == b"old"
+
+
+def test_a_pickled_back_end_keeps_its_credential(
+    fs: Any, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fs.pipe("f", b"first export")
+    pickled, as_json = pickle.dumps(fs), fs.to_json()
+    monkeypatch.setenv("MOOSENG_CREDENTIAL", str(new_export(cluster).credential))
+    assert not fsspec.filesystem("mooseng").exists("f")
+    assert pickle.loads(pickled).cat("f") == fs.from_json(as_json).cat("f") == b"first export"
+
+
+def test_copies_share_a_session_but_not_their_files(cluster: Cluster, export: Export) -> None:
+    with mooseng.connect(export.credential) as files:
+        pickled = pickle.dumps(files)
+    file = pickle.loads(pickled).open("f", "w")
+    gc.collect()
+    with pickle.loads(pickled) as other:
+        other.mkdir("d")
+        assert own_sessions(cluster, export) == 1
+    with file:
+        file.write("still open")
+    assert (export.mount / "f").read_text() == "still open"
+
+    del file
+    pickle.loads(pickled).close()
+    assert own_sessions(cluster, export) == 0
+
+
+def test_urls_follow_a_replaced_credential(fs: Any, cluster: Cluster, urls: Export) -> None:
+    fs.pipe("f", b"first export")
+    os.utime(urls.credential)
+    assert fsspec.filesystem("mooseng") is fs
+
+    other = new_export(cluster)
+    (other.mount / "f").write_bytes(b"second export")
+    shutil.copyfile(other.credential, urls.credential)
+    with fsspec.open("mooseng://f") as file:
+        assert file.read() == b"second export"
+    assert fs.cat("f") == b"first export"
+
+    urls.credential.unlink()
+    assert fsspec.filesystem("mooseng").cat("f") == b"second export"
+
+
+def test_calls_have_the_present_umask(fs: Any, urls: Export) -> None:
+    fs.pipe("before", b"")
+    before = os.umask(0o077)
+    try:
+        fs.pipe("d/piped", b"")
+        fs.touch("touched")
+        fs.cp("before", "copied")
+    finally:
+        os.umask(before)
+    modes = [fs.info(path)["mode"] for path in ("d", "d/piped", "touched", "copied")]
+    assert [stat.S_IMODE(mode) for mode in modes] == [0o700, 0o600, 0o600, 0o600]
+
+
+@pytest.mark.skipif(os.getuid() != 0, reason="only root can become another user")
+def test_calls_have_the_present_user(urls: Export) -> None:
+    urls.mount.chmod(0o777)
+    output_of(start("fs.touch('root')\nos.setuid(1234)\nfs.touch('user')"))
+    assert (urls.mount / "user").stat().st_uid == 1234
