@@ -44,7 +44,8 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
         };
         core.wait_for_room().await;
         let slots_needed = if core.overlaps_entries() { 1 } else { IN_FLIGHT_MAX };
-        let slots = core.slots.clone().acquire_many_owned(slots_needed).await;
+        let take_slots = || core.slots.clone().acquire_many_owned(slots_needed);
+        let mut slots = take_slots().await;
         let mut bytes = first.proposal.encoded_len();
         let mut batch = vec![first];
         let mut piece = None;
@@ -64,7 +65,13 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
         if batch.iter().any(|waiting| core.may_be_repeat(&waiting.proposal)) {
             batch = Box::pin(without_repeats(&core, batch)).await;
         }
-        wait_for_segment(&core, bytes).await;
+        if guard!(SHORTAGE_FENCES_LOG, lacks_segment(&core, bytes)) {
+            // A handover needs all slots, and may be the only end of this wait.
+            let kept = Some(slots).filter(|_| !guard!(FULL_LOG_BLOCKS_HANDOVER, true));
+            wait_for_segment(&core, bytes).await;
+            drop(kept);
+            slots = take_slots().await;
+        }
         maybe!(batch.len() > 1, "raft: proposals packed");
         let (proposals, answers): (Vec<_>, Vec<_>) = batch
             .into_iter()
@@ -118,10 +125,14 @@ async fn without_repeats(core: &Core, batch: Vec<Waiting>) -> Vec<Waiting> {
         .collect()
 }
 
-/// Waits while the log has no room for an entry of about this length. A checkpoint frees a segment.
+/// Whether the log has no room for an entry of about this length.
+fn lacks_segment(core: &Core, bytes: usize) -> bool {
+    !core.log.with_wal(|wal| wal.accepts(1, bytes))
+}
+
+/// Waits until a checkpoint has freed a segment, or another master leads.
 async fn wait_for_segment(core: &Core, bytes: usize) {
-    let lacks_room = || !core.log.with_wal(|wal| wal.accepts(1, bytes));
-    while guard!(SHORTAGE_FENCES_LOG, lacks_room()) && core.is_leader() {
+    while lacks_segment(core, bytes) && core.is_leader() {
         mark!("raft: proposals wait for a segment");
         core.shared.wanted.notify_one();
         tokio::time::sleep(core.limits.heartbeat).await;

@@ -320,12 +320,34 @@ impl Witness {
         self.set_faults(victim, |faults| faults.next_emfile = 0);
     }
 
+    /// O7: a leader without descriptors hands over also if its log is full by then.
+    pub async fn full_log_without_descriptors(&self) {
+        self.is_served(CONVERGED, "before a full log").await;
+        self.all_are_sound().await;
+        let leader = self.leader().await;
+        self.set_faults(&leader, |faults| faults.next_emfile = u32::MAX);
+        // The leader notices the shortage when it prepares a spare segment in the background.
+        while !self.node(&leader).fitness().lacks_descriptors {
+            _ = timeout(Duration::from_secs(1), self.commit(1000)).await;
+            sleep(Duration::from_millis(50)).await;
+        }
+        // Short entries leave the end of the last segment free, so the leader goes on with its heartbeats.
+        let fill = |_| async { while self.commit(300).await.is_ok() {} };
+        _ = timeout(Duration::from_secs(1), futures_util::future::join_all((0..8).map(fill))).await;
+
+        self.is_served(SERVED, "beside a leader with a full log").await;
+        self.set_faults(&leader, |faults| faults.next_emfile = 0);
+    }
+
     async fn slow_disks(&self, rng: &mut Rng) {
         let sync_ms = *rng.pick(&[160, 700, 2000]);
         let bound = SERVED + Duration::from_millis(sync_ms) * FAILOVER_SYNCS;
         let masters = self.world.names(Role::Master);
         masters.iter().for_each(|name| self.set_faults(name, |faults| faults.sync_ms = sync_ms));
-        self.is_served(bound, "on slow disks").await;
+        // The first slow sync surprises each master, and may cost the leader its term.
+        for _ in 0..2 {
+            self.is_served(bound, "on slow disks").await;
+        }
         self.reads_beside_writes(bound).await;
 
         let leader = self.leader().await;

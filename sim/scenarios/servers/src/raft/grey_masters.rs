@@ -7,6 +7,7 @@
 //! - three masters have three different states: none is replaced, and the status says so;
 //! - no master can apply an entry: all stop before it, an export has the state there, and a fixed
 //!   program goes on with nothing lost;
+//! - the leader's log fills up at once while it has no descriptors: it hands over;
 //! - the leader's disk is full while a user's snapshot exists: files can be removed, and the snapshot
 //!   stays.
 
@@ -69,7 +70,10 @@ async fn run(seed: u64) {
             return no_majority(&day, &witness).await;
         }
         None if case == FAULTS + 2 => poison_entry(&day, &witness).await,
-        None => full_beside_snapshot(&day, &witness).await,
+        None => {
+            full_beside_snapshot(&day, &witness).await;
+            witness.full_log_without_descriptors().await;
+        }
     }
     day.cluster.converge(&day.world).await;
 }

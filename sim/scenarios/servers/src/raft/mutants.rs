@@ -36,6 +36,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a command that ends before it has reached a far leader makes that one hand over";
     SHORTAGE_FENCES_LOG in [grey_masters 3]:
         "a master ends if it has no space or descriptor for a log segment";
+    FULL_LOG_BLOCKS_HANDOVER in [grey_masters 13]:
+        "a leader whose log has no segment cannot hand over, because a proposal waits for one";
     FULL_FOLLOWERS_IGNORED in [grey_masters 13]:
         "the leader admits growth although no quorum has room";
     SNAPSHOT_BLOCKS_REMOVALS in [grey_masters 13]:
