@@ -100,6 +100,15 @@ pub(super) fn copy((source, found): Found, target: &Path) -> io::Result<()> {
     give_attributes((found, xattrs(source)?), target).map(drop)
 }
 
+/// Gives `target` the extended attributes of the source, but keeps its own ACLs. It may change the mode.
+pub(super) fn copy_plain_xattrs((source, found): Found, target: &Path) -> io::Result<()> {
+    let mut wanted = xattrs(source)?;
+    drop_s3_settings(&mut wanted, found);
+    wanted.retain(|name, _| !acl::is_acl(name));
+    wanted.extend(xattrs(target)?.into_iter().filter(|(name, _)| acl::is_acl(name)));
+    set_xattrs(target, &wanted).map(drop)
+}
+
 /// Gives `target` this owner, mode and times, and these extended attributes. As with `cp -a`, a user who
 /// may not give files away owns the copies. Returns whether the caller was allowed to give all.
 pub fn give_attributes((found, mut wanted): (&Stat, Xattrs), target: &Path) -> io::Result<bool> {

@@ -85,6 +85,18 @@ struct Dir {
     names_before: u64,
 }
 
+impl Dir {
+    /// Restores the extended attributes, and leaves the target with its ACLs and this mode.
+    fn keep_closed(&self, mode: u32) -> io::Result<()> {
+        let target = self.target.reach()?;
+        let copied = attributes::copy_plain_xattrs((&self.source.reach()?, &self.found), &target);
+        if self.target.stat()?.mode != mode {
+            system().chmod(&target, mode)?;
+        }
+        copied
+    }
+}
+
 /// The work that is left, the next step last.
 enum Step {
     /// Names that may be copied at the same time. `is_new` tells that their directory was missing.
@@ -342,8 +354,7 @@ impl<'a> Copier<'a> {
         let is = dir.target.stat()?;
         let set = match dir.is_closed && !reopens {
             _ if self.job.is_dry || is_unchanged(&dir.found, &is) => Ok(()),
-            true if is.mode == old.mode => Ok(()),
-            true => system().chmod(&dir.target.reach()?, old.mode),
+            true => dir.keep_closed(old.mode),
             false => copy(),
         };
         // A user may get files back in a directory that belongs to another one.

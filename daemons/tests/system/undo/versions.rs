@@ -105,6 +105,18 @@ fn a_directory_that_was_closed_since_the_snapshot_stays_closed() {
 }
 
 #[test]
+fn a_directory_that_stays_closed_gets_its_extended_attributes_back() {
+    if !crate::programs::is_installed("setfattr", "setfattr --version") {
+        return;
+    }
+    let desk = Desk::new("undo-closed-xattrs");
+    desk.run_as(ANN, "mkdir d; setfattr -n user.a -v old d");
+    desk.snapshot("s");
+    desk.run_as(ANN, "setfattr -n user.a -v new d; chmod 700 d; mooseng undo d --to s");
+    assert_says(&desk.run_as(ANN, "stat -c %a d; getfattr -d d"), &["700", "user.a=\"old\""]);
+}
+
+#[test]
 fn no_link_of_a_snapshot_leads_into_the_present() {
     let desk = Desk::new("undo-links");
     desk.run("mkdir elsewhere; ln -s $PWD/elsewhere d");

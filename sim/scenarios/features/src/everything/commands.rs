@@ -310,14 +310,17 @@ impl Tenant {
         let ended = self.run_command(what, move || snapshots::undo(&path, &name, asked)).await?;
         let mut right = if deletes && !is_dry { Files::new() } else { before.clone() };
         right.extend(version.clone().into_iter().filter(|_| !is_dry));
-        // A directory whose ACL has been narrowed since the snapshot keeps its attributes.
-        for (path, dir) in &before {
-            let acl = |(_, node): &(u64, Arc<Node>)| node.xattrs.get(ACLS[0]).cloned();
-            if ended.closed.contains(&self.typed(&format!("{home}{path}")))
-                && version.get(path).is_some_and(|old| acl(old) != acl(dir))
-            {
+        // A directory that has been closed since the snapshot keeps its ACLs.
+        for (path, (_, present)) in &before {
+            let is_closed = ended.closed.contains(&self.typed(&format!("{home}{path}")));
+            let Some((_, node)) = right.get_mut(path).filter(|_| is_closed) else { continue };
+            if node.xattrs.get(ACLS[0]) != present.xattrs.get(ACLS[0]) {
                 mooseng_core::mark!("undo leaves a narrower ACL");
-                right.insert(path.clone(), dir.clone());
+            }
+            let xattrs = &mut Arc::make_mut(node).xattrs;
+            for name in ACLS {
+                xattrs.remove(name);
+                xattrs.extend(present.xattrs.get(name).map(|acl| (name.to_owned(), acl.clone())));
             }
         }
         let after = self.files(home);
