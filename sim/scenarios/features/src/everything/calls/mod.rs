@@ -192,6 +192,8 @@ impl Process {
             Trouble::Failed(Errno::ENOSPC) if lacks_servers => return,
             // O22 judges each refusal of the masters.
             Trouble::Failed(Errno::EDQUOT) if has_quotas => return,
+            // The gateway asks its clients to slow down while earlier transfers use up a rate limit.
+            Trouble::Failed(Errno::EAGAIN) if self.stage.features.has(Feature::Limits) => return,
             // The gateway's deadline has passed, which its generator has checked.
             Trouble::Failed(Errno::ETIMEDOUT) => return,
             _ if !is_strict && counted.failed_writebacks > 0 && (lacks_servers || has_quotas) => {

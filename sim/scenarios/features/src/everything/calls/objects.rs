@@ -79,6 +79,7 @@ impl From<Error> for Trouble {
         match error {
             Error::Failed(errno) => errno.into(),
             Error::Late => Errno::ETIMEDOUT.into(),
+            Error::Limited => Errno::EAGAIN.into(),
             other => Trouble::Wrong(0, format!("it is refused with {other:?}")),
         }
     }
