@@ -47,9 +47,10 @@ impl Filesystem {
     ///
     /// ```no_run
     /// # async fn example(files: mooseng::fs::Filesystem) -> std::io::Result<()> {
-    /// let draft = files.create_draft("/settings").await?;
+    /// let mut draft = files.create_draft("/settings").await?;
     /// draft.write_at(b"colour = blue\n", 0).await?;
-    /// files.publish(draft, "/settings").await?;
+    /// files.publish(&mut draft, "/settings").await?;
+    /// draft.close().await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -76,14 +77,14 @@ impl Filesystem {
         .await
     }
 
-    /// Makes the draft the file at `path` in one step, and closes it. Symbolic links are followed.
+    /// Makes the draft the file at `path` in one step. It stays open. Symbolic links are followed.
     ///
     /// The draft takes over the owner, mode, ACL, extended attributes and storage class of the file that
     /// it replaces. If the caller may not do that, or if the file has hard links, the draft's bytes are
     /// copied into that file instead, which is not atomic.
-    pub async fn publish(&self, mut draft: File, path: impl AsRef<Path>) -> io::Result<()> {
+    pub async fn publish(&self, draft: &mut File, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref();
-        let attr = finish(&mut draft).await?;
+        let attr = finish(draft).await?;
 
         if let Publication::InPlace = self.call("publish", path, || self.name(attr, path)).await? {
             mark!("draft copied in place");
@@ -93,16 +94,19 @@ impl Filesystem {
             self.call("publish", path, || file.open.copy_from(&draft.open, 0..attr.size, 0))
                 .await?;
             file.set_len(attr.size).await?;
-            file.close().await?;
+            file.flush().await?;
+            file.position = draft.position;
+            *draft = file;
         }
-        draft.close().await
+        draft.is_draft = false;
+        Ok(())
     }
 
     /// [`Filesystem::publish`] for a name that must be new. Of all clients that try at once, all but one
     /// get EEXIST.
-    pub async fn publish_new(&self, mut draft: File, path: impl AsRef<Path>) -> io::Result<()> {
+    pub async fn publish_new(&self, draft: &mut File, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref();
-        let inode = InodeId(finish(&mut draft).await?.inode);
+        let inode = InodeId(finish(draft).await?.inode);
 
         self.call("publish", path, || async {
             let end = self.vacant(path, false).await?;
@@ -110,7 +114,8 @@ impl Filesystem {
             self.client().link(inode, end.parent(), &end.name).await
         })
         .await?;
-        draft.close().await
+        draft.is_draft = false;
+        Ok(())
     }
 
     /// The end of a path that leads to no file, or to a regular file that the caller may write.

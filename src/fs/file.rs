@@ -57,7 +57,7 @@ pub struct File {
     pub(super) is_draft: bool,
     caller: Arc<Caller>,
     appends: bool,
-    position: u64,
+    pub(super) position: u64,
     /// The outcome of the step under way, whose caller may have given up. The step has a task of
     /// its own, so that it holds nothing while no caller polls. The lock only makes the file `Sync`.
     step: Mutex<Option<BoxFuture<'static, Result<Done, Errno>>>>,

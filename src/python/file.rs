@@ -18,8 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::RwLock;
 
-/// A long write is made in pieces of this length, so that it needs little further memory and can be
-/// interrupted.
+/// A long buffer that could change is copied in pieces of this length, to save memory.
 const PIECE_BYTES: usize = 4 << 20;
 
 pyo3::import_exception!(io, UnsupportedOperation);
@@ -42,6 +41,10 @@ struct Cursor {
     buffer: Buffer,
     buffer_bytes_max: usize,
     is_closed: bool,
+    /// The program has not heard the end of its close.
+    is_closing: bool,
+    /// The file has no name yet.
+    is_draft: bool,
 }
 
 /// The part of a file that belongs to the process which has opened it.
@@ -61,7 +64,6 @@ pub struct OpenFile {
     path: PathBuf,
     writes: bool,
     appends: bool,
-    is_draft: bool,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -97,9 +99,7 @@ impl<'py> Data<'py> {
         let py = data.py();
         let whole =
             |first: Bound<'py, PyBytes>| Data { len: first.as_bytes().len(), first, view: None };
-        if let Ok(bytes) = data.cast::<PyBytes>()
-            && bytes.as_bytes().len() <= piece_bytes
-        {
+        if let Ok(bytes) = data.cast::<PyBytes>() {
             return Ok(whole(bytes.clone()));
         }
 
@@ -129,17 +129,21 @@ impl OpenFile {
         let writes = !matches!(access, Access::Read);
         let appends = matches!(access, Access::Append);
         let draft_of = if let Access::Draft(files) = access { Some(files) } else { None };
-        let is_draft = draft_of.is_some();
+        let cursor = Mutex::new(Cursor { is_draft: draft_of.is_some(), ..Cursor::default() });
 
         let opened = Opened { reader: Some(file.reader()), calls: Calls::new(file), draft_of };
         let opened = Local::new(Mutex::new(opened))?;
-        Ok(OpenFile { cursor: Mutex::default(), opened, closes, path, writes, appends, is_draft })
+        Ok(OpenFile { cursor, opened, closes, path, writes, appends })
     }
 
     fn open_cursor(&self) -> PyResult<MutexGuard<'_, Cursor>> {
         Some(lock(&self.cursor))
             .filter(|cursor| !cursor.is_closed)
             .ok_or_else(|| PyValueError::new_err("I/O operation on closed file"))
+    }
+
+    fn is_draft(&self) -> bool {
+        lock(&self.cursor).is_draft
     }
 
     fn opened(&self) -> PyResult<MutexGuard<'_, Opened>> {
@@ -162,8 +166,7 @@ impl OpenFile {
             Ok(opened) => lock(opened),
             Err(error) => return Ok(Err(error)),
         };
-        let ends = matches!(call, Call::Close(_) | Call::Publish { .. } | Call::Discard);
-        let reader = opened.reader.take_if(|_| ends);
+        let reader = opened.reader.take_if(|_| matches!(call, Call::Close(_)));
         let (call, loss) = (opened.calls.push(buffer, call), opened.calls.loss.clone());
         drop(opened);
 
@@ -172,7 +175,7 @@ impl OpenFile {
             Ok(call.await)
         })??;
         // A draft that lacks bytes must never get a name.
-        if outcome.has_noted && !self.is_draft {
+        if outcome.has_noted && !self.is_draft() {
             loss.forget();
         }
         Ok(outcome.result)
@@ -216,7 +219,6 @@ impl OpenFile {
             let Some(view) = data.view.as_ref().filter(|_| *written < data.len) else {
                 return Ok(());
             };
-            py.check_signals()?;
             bytes = piece(view, *written)?;
         }
     }
@@ -339,7 +341,7 @@ impl OpenFile {
         if !self.writes || (self.is_inherited() && is_empty) {
             return Ok(());
         }
-        self.call_in_order(py, if self.is_draft { Call::Drain } else { Call::Flush })
+        self.call_in_order(py, if self.is_draft() { Call::Drain } else { Call::Flush })
     }
 
     fn sync(&self, py: Python<'_>) -> PyResult<()> {
@@ -348,19 +350,42 @@ impl OpenFile {
 
     /// A draft stays with the session until it is published or discarded.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
-        let Some(buffer) = self.end() else { return Ok(()) };
-        let call = if self.is_draft { Call::Flush } else { Call::Close(self.closes.clone()) };
-        self.call(py, buffer, call).map(drop)
+        let is_closing = lock(&self.cursor).is_closing && !self.is_inherited();
+        let (buffer, call) = match self.end() {
+            Some(buffer) if self.is_draft() => (buffer, Call::Flush),
+            Some(buffer) => (buffer, Call::Close(self.closes.clone())),
+            // A signal handler may exit as soon as its own close returns.
+            None if is_closing => (Buffer::default(), Call::AwaitClose),
+            None => return Ok(()),
+        };
+
+        lock(&self.cursor).is_closing = true;
+        let outcome = self.try_call(py, buffer, call)?;
+        lock(&self.cursor).is_closing = false;
+        outcome.map(drop).map_err(|error| os_error(&error, &[&self.path]))
     }
 
+    /// Gives a draft its name. One that is still open goes on as an ordinary file.
     fn publish(&self, py: Python<'_>, is_new: bool) -> PyResult<()> {
         let files = self.opened()?.draft_of.clone().ok_or_else(bad_descriptor)?;
-        let call = Call::Publish { files, path: self.path.clone(), is_new };
-        self.call(py, self.end().unwrap_or_default(), call).map(drop)
+        let buffer = std::mem::take(&mut lock(&self.cursor).buffer);
+        self.call(py, buffer, Call::Publish { files, path: self.path.clone(), is_new })?;
+
+        let mut cursor = lock(&self.cursor);
+        cursor.is_draft = false;
+        let was_closed = cursor.is_closed;
+        drop(cursor);
+        if was_closed {
+            self.call(py, Buffer::default(), Call::Close(self.closes.clone()))?;
+        }
+        Ok(())
     }
 
     /// Drops a draft. Does not wait for the cluster, whose silence may be the reason.
     fn discard(&self) -> PyResult<()> {
+        if !self.is_draft() {
+            return Ok(());
+        }
         self.end();
         let Ok(mut opened) = self.opened() else { return Ok(()) };
         let reader = opened.reader.take();

@@ -40,6 +40,8 @@ pub enum Call {
         is_new: bool,
     },
     Discard,
+    /// Waits for a close that is under way, and reports its loss too.
+    AwaitClose,
 }
 
 /// The errno with which bytes were lost, for the file's close; 0 if none were.
@@ -124,7 +126,11 @@ async fn make(file: &mut Option<File>, buffer: Buffer, call: Call, loss: &Loss) 
 
 async fn apply(file: &mut Option<File>, call: Call, loss: &Loss) -> io::Result<Option<Stat>> {
     let Some(open) = file else {
-        return if matches!(call, Call::Discard) { Ok(None) } else { Err(bad_descriptor()) };
+        return match call {
+            Call::Discard => Ok(None),
+            Call::AwaitClose => loss.check().map(|()| None),
+            _ => Err(bad_descriptor()),
+        };
     };
     match call {
         Call::Drain => {}
@@ -138,13 +144,13 @@ async fn apply(file: &mut Option<File>, call: Call, loss: &Loss) -> io::Result<O
             loss.check().and(closed)?;
         }
         Call::Publish { files, path, is_new } => {
-            let draft = file.take().ok_or_else(bad_descriptor)?;
             loss.check()?;
             match is_new {
-                true => files.publish_new(draft, path).await?,
-                false => files.publish(draft, path).await?,
+                true => files.publish_new(open, path).await?,
+                false => files.publish(open, path).await?,
             }
         }
+        Call::AwaitClose => loss.check()?,
         Call::Discard => *file = None,
     }
     Ok(None)

@@ -6,6 +6,7 @@ import errno
 import io
 import operator
 import os
+import threading
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from ._native import Forward, OpenFile
@@ -213,12 +214,29 @@ class Writer(_Stream, io.BufferedIOBase):
         self.mode = raw.mode
         self._native = raw._native
         self._native.set_buffer_bytes(buffer_bytes)
+        # Threads must not read the same bytes.
+        self._reading = threading.RLock()
 
     def __repr__(self) -> str:
         return f"<mooseng.Writer name={self.name!r} mode={self.mode!r}>"
 
-    read1 = _Stream.read
-    readinto1 = _Stream.readinto
+    def read(self, size: int | None = -1, /) -> bytes:
+        """Read `size` bytes, and fewer only at the end of the file. Without a size, read all."""
+        with self._reading:
+            return super().read(size)
+
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
+        """Fill the buffer, and return the number of bytes. It is smaller only at the end."""
+        with self._reading:
+            return super().readinto(buffer)
+
+    def readline(self, size: int | None = -1, /) -> bytes:
+        """Read one line, of at most `size` bytes."""
+        with self._reading:
+            return super().readline(size)
+
+    read1 = read
+    readinto1 = readinto
 
     def peek(self, size: int = 0, /) -> bytes:
         """Return some of the next bytes, and keep the position."""

@@ -6,8 +6,12 @@ import contextlib
 import errno
 import posixpath
 import stat
+import uuid
 
 from ._filesystem import Filesystem
+
+# A new file has such a name for a moment in a move between volumes, and with masters of 0.5.0.
+DRAFT_PREFIX = ".mooseng-draft-"
 
 
 def move(files: Filesystem, source: str, target: str, *, merges: bool) -> None:
@@ -77,12 +81,26 @@ def _copy_tree(files: Filesystem, source: str, target: str) -> list[tuple[str, b
 
 
 def _copy_file(files: Filesystem, source: str, target: str) -> None:
-    """As after a rename, readers never find a part of the file."""
-    draft = files._draft(target)
+    """As a rename would, it replaces only the name `target`, and in one step."""
+    try:
+        files.stat(target, follow_symlinks=False)
+        name = posixpath.join(posixpath.dirname(target), DRAFT_PREFIX + uuid.uuid4().hex)
+    except FileNotFoundError:
+        name = target
+
+    draft = files._draft(name)
     try:
         with files.open(source, "rb", 0) as original:
             while piece := original.read(4 << 20):
                 draft.write(piece)
-        draft._native.publish(False)
+        draft.close()
+        draft._native.publish(True)
     finally:
         draft._native.discard()
+
+    if name != target:
+        try:
+            files.rename(name, target)
+        except OSError:
+            files.remove(name)
+            raise

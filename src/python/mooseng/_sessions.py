@@ -6,6 +6,7 @@ import atexit
 import contextlib
 import dataclasses
 import errno
+import gc
 import io
 import os
 import sys
@@ -131,7 +132,7 @@ class Scope:
         self.is_closed = True
         with contextlib.ExitStack() as steps:
             steps.callback(self._leave_session)
-            for file in self.open_files():
+            for file in _with_text_wrappers(self.open_files()):
                 steps.callback(file.close)
 
     def _leave_session(self) -> None:
@@ -141,6 +142,13 @@ class Scope:
                 connection.end_session()
             elif (session := connection.own_session()) is not None:
                 session.sync()
+
+
+def _with_text_wrappers(files: list[io.IOBase]) -> list[io.IOBase]:
+    """Add the text files that others have put around these, as `fsspec.open` does."""
+    written = [file for file in files if isinstance(file, io.BufferedIOBase) and file.writable()]
+    referrers = gc.get_referrers(*written) if written else []
+    return files + [one for one in referrers if issubclass(type(one), io.TextIOWrapper)]
 
 
 _connections = _Alive[Connection]()
@@ -185,7 +193,7 @@ def _prepare_exit() -> None:
             if (session := connection.own_session()) is not None:
                 steps.callback(session.prepare_exit)
             for scope in connection.scopes.list():
-                for file in scope.open_files():
+                for file in _with_text_wrappers(scope.open_files()):
                     steps.callback(file.flush)
 
 
@@ -194,7 +202,7 @@ def _end_all() -> None:
         for connection in _connections.list():
             steps.callback(connection.end_session)
             for scope in connection.scopes.list():
-                for file in scope.open_files():
+                for file in _with_text_wrappers(scope.open_files()):
                     steps.callback(file.close)
 
 

@@ -10,7 +10,6 @@ import datetime
 import errno
 import functools
 import glob
-import io
 import os
 import posixpath
 import stat
@@ -27,13 +26,12 @@ from fsspec.utils import stringify_path
 from . import _credentials
 from ._file import Writer, os_error
 from ._filesystem import CACHE_BYTES, CACHED_INODES, Filesystem, Path, settings
-from ._moving import move
+from ._moving import DRAFT_PREFIX, move
 from ._sessions import shared_connection
+from ._transactions import Transaction, Transactions
 
 T = TypeVar("T")
 
-# Version 0.5.0 of this package, and its masters, can leave such files when a program is killed.
-_DRAFT_PREFIX = ".mooseng-draft-"
 _DEFAULTS = {
     "auto_mkdir": True,
     "cache_bytes": CACHE_BYTES,
@@ -43,16 +41,23 @@ _DEFAULTS = {
 
 
 class _CachedByCredential(type(AbstractFileSystem)):  # type: ignore[misc]
-    """Makes the credential part of the key in fsspec's instance cache, and of pickles.
+    """Makes the credential part of the key in fsspec's instance cache, and of pickles."""
 
-    A transaction covers the files that libraries open by URL, because they get the same instance.
-    """
+    def __call__(cls, *arguments: Any, **options: Any) -> Any:
+        backend = cls._without_connecting(*arguments, **options)
+        # fsspec's caching wrappers take each later error for a missing file.
+        if _credentials.key_in(backend._connection.settings.credential) is None:
+            backend._connection.session()
+        return backend
 
-    def __call__(cls, credential: Path | None = None, **options: Any) -> Any:
+    def _without_connecting(cls, *arguments: Any, **options: Any) -> Any:
+        if cls.__init__ is not MooseNGFileSystem.__init__ or len(arguments) > 1:  # type: ignore[misc]
+            # Only a subclass knows what its arguments mean.
+            return super().__call__(*arguments, **{**options, "skip_instance_cache": True})
+
         options = {**_DEFAULTS, **apply_config(cls, options)}
-        options["credential"] = _credentials.resolve(credential or options.get("credential"))
-        options = dict(sorted(options.items()))
-
+        credential = arguments[0] if arguments else options.get("credential")
+        options = dict(sorted({**options, "credential": _credentials.resolve(credential)}.items()))
         backend = super().__call__(**options)
         if backend._connection is not shared_connection(backend._connection.settings):
             # The file has been replaced by another credential.
@@ -61,10 +66,20 @@ class _CachedByCredential(type(AbstractFileSystem)):  # type: ignore[misc]
         return backend
 
 
+def _unpickle(cls: Any, arguments: Any, options: dict[str, Any], key: bytes | None) -> Any:
+    """A scheduler only passes the back end on, so it needs no credential."""
+    own = os.environ.get("MOOSENG_CREDENTIAL")
+    is_missing = "credential" in options and not os.path.exists(options["credential"])
+    if is_missing and own and key and _credentials.key_in(_credentials.resolve(own)) == key:
+        options = {**options, "credential": own}
+    return cls._without_connecting(*arguments, **options)
+
+
 class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
     """The files of one export, for fsspec. All instances with the same settings share a session.
 
-    The first call connects, and raises ConnectionError or TimeoutError if that fails.
+    The first call connects, and raises ConnectionError or TimeoutError if that fails. For a missing
+    or damaged credential the constructor raises ConnectionError already.
 
     Args:
         credential: The file of an export. The default is the value of MOOSENG_CREDENTIAL.
@@ -90,6 +105,30 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
         chosen = settings(credential, cache_bytes, cached_inodes, leases)
         self._connection = shared_connection(chosen)
         self._files = Filesystem(self._connection)
+        self._transactions = Transactions((chosen, auto_mkdir, repr(sorted(kwargs.items()))))
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        key = _credentials.key_in(self._connection.settings.credential)
+        return _unpickle, (type(self), self.storage_args, self.storage_options, key)
+
+    @property
+    def transaction(self) -> Transaction:
+        """A context in which written files are replaced only when it ends without an error."""
+        return Transaction(self)
+
+    def start_transaction(self) -> Transaction:
+        """Begin a transaction, which `end_transaction` commits."""
+        transaction = self.transaction
+        transaction.start()
+        return transaction
+
+    @property
+    def _intrans(self) -> bool:
+        return self._transactions.current() is not None
+
+    @_intrans.setter
+    def _intrans(self, _: bool) -> None:
+        """fsspec resets this in its constructor."""
 
     @property
     def files(self) -> Filesystem:
@@ -179,17 +218,21 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
         **kwargs: Any,
     ) -> Iterator[Any]:
         """Walk a tree. Only missing and forbidden directories are ever omitted."""
-        on_error = _raise_if_unknown if on_error in (None, "omit") else on_error
+        on_error = self._raise_if_unknown if on_error in (None, "omit") else on_error
         yield from super().walk(path, maxdepth, topdown, on_error, **kwargs)
+
+    def _raise_if_unknown(self, error: OSError) -> None:
+        if _is_unknown(error):
+            raise error
+        if isinstance(error, PermissionError):
+            # This needs no permission, so it fails only if the export has been revoked.
+            self.files.stat("/")
 
     def _own_mode(self, path: str) -> int | None:
         try:
             return self.files.stat(path, follow_symlinks=False).st_mode
         except (FileNotFoundError, NotADirectoryError):
             return None
-
-    def _is_real_dir(self, path: str) -> bool:
-        return stat.S_ISDIR(self._own_mode(path) or 0)
 
     def _type(self, path: str) -> str | None:
         try:
@@ -215,13 +258,6 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
         self.files.makedirs(posixpath.dirname(path), exist_ok=True)
         return make()
 
-    def open(self, *args: Any, **kwargs: Any) -> Any:
-        """Open a file. The exit of the interpreter also flushes fsspec's wrapper for text."""
-        file = super().open(*args, **kwargs)
-        if isinstance(file, io.TextIOWrapper):
-            self.files._scope.files.add(file)
-        return file
-
     def _open(
         self,
         path: str,
@@ -237,12 +273,15 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
         if "r" in mode:
             file = files.open(path, mode)
             file.size = file.raw.stat().st_size
-        elif autocommit:
+        elif autocommit or "a" in mode:
             file = self._with_parents(path, lambda: files.open(path, mode))
-        elif "a" not in mode:
-            file = self._draft(path, is_new="x" in mode)
+            if not autocommit:
+                # An append, such as that to a log, cannot be taken back.
+                file.commit = file.discard = lambda: None
         else:
-            raise ValueError(f"{path}: a transaction can only replace files: use the mode 'wb'")
+            file = self._draft(path, is_new="x" in mode)
+            self.transaction.files.append(file)
+            files._scope.files.add(file)
         file.fs = self
         file.path = path
         return file
@@ -274,8 +313,8 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
 
         try:
             yield draft
+            draft.close()
             if self._intrans:
-                draft.close()
                 self.transaction.files.append(draft)
             else:
                 draft.commit()
@@ -322,7 +361,7 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
             if isinstance(result, OSError) and on_error == "raise":
                 raise result
             if isinstance(result, OSError) and on_error != "return":
-                _raise_if_unknown(result)
+                self._raise_if_unknown(result)
             if isinstance(result, bytes) or on_error == "return":
                 found[one] = result
         return found
@@ -464,7 +503,7 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
             # Back ends disagree on where the content of `source/` would go in that case.
             merges = not stringify_path(path1).endswith("/")
         else:
-            pairs = self._targets_of_matches(matches, self._strip_protocol(path2), recursive)
+            pairs = _targets_of(matches, *self._strip_protocol([path1, path2]))
 
         targets = {target for _, target in pairs}
         moved = {source for source, target in pairs if source != target}
@@ -484,20 +523,18 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
             target = posixpath.join(target, posixpath.basename(source))
         return str(target)
 
-    def _targets_of_matches(
-        self, matches: list[str], into: str, recursive: bool
-    ) -> list[tuple[str, str]]:
-        sources = _topmost(matches)
-        top = posixpath.commonpath(sources)
-        if len(matches) == 1 and not (recursive and self._is_real_dir(top) and self.ls(top)):
-            top = posixpath.dirname(top)
-        relative = (posixpath.relpath(one, top) for one in sources)
-        targets = (into if one == "." else posixpath.join(into, one) for one in relative)
-        return list(zip(sources, targets, strict=True))
-
     def chmod(self, path: str, mode: int) -> None:
         """Set the permission bits."""
         self.files.chmod(self._strip_protocol(path), mode)
+
+
+def _targets_of(matches: list[str], pattern: str, into: str) -> list[tuple[str, str]]:
+    """Pair each match with its path below `into`. A match keeps at least its own name."""
+    sources = _topmost(matches)
+    if [pattern] == [f"{source}/**" for source in sources]:
+        return [(sources[0], into)]
+    top = posixpath.commonpath([posixpath.dirname(source) for source in sources])
+    return [(one, posixpath.join(into, posixpath.relpath(one, top))) for one in sources]
 
 
 def _topmost(paths: list[str]) -> list[str]:
@@ -512,15 +549,10 @@ def _topmost(paths: list[str]) -> list[str]:
 
 
 def _is_listed(name: str) -> bool:
-    return not name.startswith(_DRAFT_PREFIX)
+    return not name.startswith(DRAFT_PREFIX)
 
 
 def _is_unknown(error: OSError) -> bool:
     """Return whether the error leaves open if the path exists."""
     answers = errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.EACCES, errno.EPERM, errno.ELOOP
     return isinstance(error, ConnectionError) or error.errno not in (*answers, errno.ENXIO)
-
-
-def _raise_if_unknown(error: OSError) -> None:
-    if _is_unknown(error):
-        raise error

@@ -271,6 +271,14 @@ def test_a_pattern_moves_what_it_would_copy(
     ours, right = two_sides(fs, urls, tmp_path, both)
     sources = right.fs.glob(right.at(f"s/{pattern}"))
 
+    if (
+        sources
+        and pattern != "d/**"
+        and os.path.commonpath(sources) in filter(os.path.isdir, sources)
+    ):
+        # fsspec would drop the name of the only directory that matches.
+        return
+
     found = outcome(fs.mv, ours.at(f"s/{pattern}"), ours.at(target), True)
     wanted = outcome(right.fs.copy, right.at(f"s/{pattern}"), right.at(target), True)
     assert isinstance(found, Failure) == isinstance(wanted, Failure)

@@ -165,6 +165,14 @@ def test_threads_share_a_file(files: mooseng.Filesystem) -> None:
         assert list(pool.map(lambda nth: file.pread(100_000, nth * 100_000), range(64))) == blocks
 
 
+def test_threads_read_each_record_once(files: mooseng.Filesystem) -> None:
+    records = [b"%7d\n" % number for number in range(5000)]
+    files.write_bytes("f", b"".join(records))
+    with files.open("f", "r+b") as file, ThreadPoolExecutor(4) as pool:
+        parts = pool.map(lambda _: list(iter(lambda: file.read(8), b"")), range(4))
+        assert sorted(record for part in parts for record in part) == records
+
+
 def test_a_change_on_the_mount_shows_at_once(files: mooseng.Filesystem, export: Export) -> None:
     for number in range(20):
         assert not files.exists(str(number))

@@ -72,6 +72,7 @@ TREE = {"s/a.csv": b"a", "s/p/b.csv": b"b", "d/b.csv": b"other", "d/p/c.csv": b"
         ("s/**", "/", ["a.csv", "p/b.csv"]),
         ("s/", "n/", ["n/a.csv", "n/p/b.csv"]),
         ("s", "n/", ["n/s/a.csv", "n/s/p/b.csv"]),
+        ("s/p*", "n/", ["s/a.csv", "n/p/b.csv"]),
         ("s/p", "d", ["s/a.csv", "d/p/b.csv"]),
     ],
 )
@@ -108,6 +109,9 @@ def test_mv_enters_another_volume(fs: Any, cluster: Cluster, urls: Export) -> No
     assert fs.files.readlink("inner/s/link") == "a.csv"
     assert (fs.cat("inner/s/p/b.csv"), fs.cat("inner/x")) == (b"b", b"other")
     assert not fs.exists("s") and not fs.exists("d/b.csv")
+
+    fs.mv("d/p/c.csv", "inner/s/link")
+    assert (fs.cat("inner/s/link"), fs.cat("inner/s/a.csv")) == (b"c", b"a")
 
 
 def test_rm_keeps_what_lies_below_maxdepth(fs: Any) -> None:
@@ -215,6 +219,10 @@ def test_a_revoked_export_does_not_look_empty(fs: Any, cluster: Cluster, urls: E
     cluster.admin("export", "remove", urls.name)
     with contextlib.suppress(OSError):
         assert fs.find("d") == ["/d/a"]
+    with contextlib.suppress(OSError):
+        assert list(fs.walk("/d")) == [("/d", [], ["a"])]
+    with contextlib.suppress(OSError):
+        assert fs.cat(["d/a"], on_error="omit") == {"/d/a": b"a"}
     for call in fs.exists, fs.isdir, fs.find, fs.glob:
         with pytest.raises(OSError):
             call("never/seen/*")

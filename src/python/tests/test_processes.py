@@ -146,6 +146,10 @@ UNCLOSED = {
     "fsspec": """import fsspec
 file = fsspec.open('mooseng://f', 'w').open()
 file.write('not closed')""",
+    "fsspec beside a thread": """import fsspec, time
+file = fsspec.open('mooseng://f', 'w').open()
+file.write('not closed')
+threading.Thread(target=lambda: time.sleep(60), daemon=True).start()""",
     "gzip": """import gzip
 file = gzip.open(files.open('f', 'wb'), 'wb')
 file.write(b'not closed')""",

@@ -13,6 +13,7 @@ import pytest
 from conftest import Cluster, Export, new_export, output_of, start
 
 import mooseng
+from mooseng.fsspec import MooseNGFileSystem
 
 
 def own_sessions(cluster: Cluster, export: Export) -> int:
@@ -28,8 +29,12 @@ def test_a_failure_to_connect_is_no_missing_file(
     paths = {"below a file": tmp_path / "damaged/x", "directory": tmp_path}
     credential = {**paths, "revoked": export.credential}.get(fault, tmp_path / fault)
     cluster.admin("export", "remove", export.name)
+    with pytest.raises(ConnectionError, match=credential.name):
+        fsspec.filesystem("mooseng", credential=credential).exists("f")
 
-    fs = fsspec.filesystem("mooseng", credential=credential)
+    # A worker gets its back end by a pickle.
+    fs = MooseNGFileSystem._without_connecting(credential)
+    fs = pickle.loads(pickle.dumps(fs))
     files = pickle.loads(pickle.dumps(fs.files))
     mapper = fs.get_mapper("/d")
     calls = [fs.exists, fs.lexists, fs.isdir, fs.isfile, fs.find, fs.glob, fs.du, files.exists]
@@ -40,14 +45,27 @@ def test_a_failure_to_connect_is_no_missing_file(
             call("f")
 
 
-def test_a_transaction_covers_urls(fs: Any, urls: Export) -> None:
-    fs.pipe("t", b"old")
-    for options in {}, {"credential": os.path.relpath(urls.credential), "leases": False}:
-        with pytest.raises(KeyError), fs.transaction:
-            with fsspec.open("mooseng://t", "w", **options) as file:
-                file.write("half")
-            raise KeyError
-        assert fs.cat("t") == b"old"
+def test_a_caching_wrapper_reports_a_missing_credential(tmp_path: Path) -> None:
+    with pytest.raises(ConnectionError):
+        fsspec.url_to_fs("simplecache::mooseng://f", mooseng={"credential": tmp_path / "none"})
+
+
+def test_a_worker_may_have_the_same_credential_elsewhere(
+    fs: Any, urls: Export, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fs.pipe("f", b"bytes")
+    pickled = pickle.dumps(fs)
+    monkeypatch.setenv("MOOSENG_CREDENTIAL", str(shutil.move(urls.credential, tmp_path)))
+    assert pickle.loads(pickled).cat("f") == b"bytes"
+
+
+def test_a_subclass_has_its_own_arguments(urls: Export) -> None:
+    class Prefixed(MooseNGFileSystem):
+        def __init__(self, prefix: str) -> None:
+            super().__init__()
+            self.prefix = prefix
+
+    assert Prefixed("/d").ls("/") == []
 
 
 def test_a_pickled_back_end_keeps_its_credential(

@@ -87,8 +87,11 @@ file.read()""")
     assert (urls.mount / "checkpoint").read_bytes() == b"saved"
 
 
-def test_an_exit_finishes_an_interrupted_close(cluster: Cluster, urls: Export) -> None:
-    writer = start("""signal.signal(signal.SIGUSR1, lambda *_: (print("handling"), exit()))
+@pytest.mark.parametrize("handler", ["exit()", "file.close(), os._exit(0)"])
+def test_an_exit_finishes_an_interrupted_close(
+    cluster: Cluster, urls: Export, handler: str
+) -> None:
+    writer = start(f"""signal.signal(signal.SIGUSR1, lambda *_: (print("handling"), {handler}))
 with fs.open("f", "wb") as file:
     file.write(b"last words")
     print("open"), input()""")
@@ -98,5 +101,6 @@ with fs.open("f", "wb") as file:
         time.sleep(0.3)
         writer.send_signal(signal.SIGUSR1)
         hear(writer, "handling")
+        time.sleep(0.1)
     output_of(writer)
     assert (urls.mount / "f").read_bytes() == b"last words"

@@ -267,17 +267,20 @@ impl Generator for Library {
                 judge(files.create_draft(path).await.map(drop), model.draft(one))
             }
             FilesystemPublish | FilesystemPublishNew => {
-                let Some((draft, ())) = both(files.create_draft(path).await, model.draft(one))?
+                let Some((mut draft, ())) = both(files.create_draft(path).await, model.draft(one))?
                 else {
                     return Ok(());
                 };
                 let bytes = noise(&mut rng, len);
                 draft.write_at(&bytes, 0).await?;
                 if method == FilesystemPublish {
-                    return judge(files.publish(draft, path).await, model.publish(one, &bytes));
+                    return judge(
+                        files.publish(&mut draft, path).await,
+                        model.publish(one, &bytes),
+                    );
                 }
                 let made = model.make(one, false, Body::File(bytes.to_vec()), 0o666);
-                judge(files.publish_new(draft, path).await, made.map(drop))
+                judge(files.publish_new(&mut draft, path).await, made.map(drop))
             }
             FilesystemCopy => judge(files.copy(path, to).await, model.copy(one, other)),
             FilesystemOpen => {
