@@ -23,3 +23,4 @@ for _ in $(seq "${RUNS:-5}"); do
 done
 for file in *.rates; do echo "${file%.*}: $(median < "$file") files/s"; done
 python3 "$BENCHES/samples.py" workers
+python3 "$BENCHES/samples.py" writes

@@ -100,11 +100,53 @@ def workers() -> None:
             )
 
 
+def writes() -> None:
+    """Print the microseconds of whole writes and of flushed lines, beside those on a mount."""
+    import fsspec
+
+    backend, data = fsspec.filesystem("mooseng"), os.urandom(FILE_BYTES)
+    backend.makedirs("piped")
+    backend.makedirs("written")
+    Path("writer/renamed").mkdir()
+
+    def replace_on_mount(number: int) -> None:
+        with open("writer/renamed/draft", "wb") as draft:
+            draft.write(data)
+            draft.flush()
+            os.fsync(draft.fileno())
+        os.rename("writer/renamed/draft", f"writer/renamed/{number}")
+
+    def sync_on_mount(number: int) -> None:
+        print(number, file=mount_log, flush=True)
+        os.fsync(mount_log.fileno())
+
+    with backend.open("log", "a") as log, open("writer/mount-log", "a") as mount_log:
+        calls: dict[str, Callable[[int], object]] = {
+            "in place, new file": lambda n: backend.files.write_bytes(f"written/{n}", data),
+            "in place, old file": lambda n: backend.files.write_bytes(f"written/{n}", data),
+            "pipe_file, new file": lambda n: backend.pipe_file(f"piped/{n}", data),
+            "pipe_file, old file": lambda n: backend.pipe_file(f"piped/{n}", data),
+            "mount, fsync and rename": replace_on_mount,
+            "line with flush": lambda n: print(n, file=log, flush=True),
+            "mount, line with flush": lambda n: print(n, file=mount_log, flush=True),
+            "mount, line with fsync": sync_on_mount,
+        }
+        for name, call in calls.items():
+            times = []
+            for number in range(FILES // 4):
+                began = time.perf_counter()
+                call(number)
+                times.append(time.perf_counter() - began)
+            print(f"{name}: {statistics.median(times) * 1e6:.0f} microseconds")
+
+
 if __name__ == "__main__":
     match sys.argv[1].split("_", 1):
         case ["prepare"]:
             prepare()
         case ["workers"]:
             workers()
+        case ["writes"]:
+            writes()
         case [system, manner]:
             print(round(rate(reader(system, manner == "batches"))))
