@@ -30,7 +30,7 @@ use mooseng_core::pb::query_result::Result as Answer;
 use mooseng_core::pb::{
     Attr, CreateOp, Extent, FileKind, Layout, OpResult, QueryResult, extent::Source,
 };
-use mooseng_core::posix::{RULES_0_2, RULES_0_3, RULES_0_4};
+use mooseng_core::posix::{RULES_0_2, RULES_0_3, RULES_0_4, RULES_0_6};
 use mooseng_tables::Read;
 
 const ROOT: u64 = 1;

@@ -65,7 +65,7 @@ fn a_nameless_file_gets_a_name_once() {
 
 #[test]
 fn only_a_first_name_replaces_a_file() {
-    let mut rig = Rig::production();
+    let mut rig = Rig::production().upgraded(RULES_0_6);
     let [old, named] = ["a", "b"].map(|name| rig.file(ROOT, name));
     rig.mkdir(ROOT, "d");
     let draft = rig.nameless(false);

@@ -11,7 +11,9 @@ fn the_hold_outlasts_the_only_master_that_has_it() {
     std::fs::write(hold(0), "").unwrap();
 
     ok("mooseng", &["--masters", &cluster.masters_flag(), "master", "remove", "1"]);
-    assert!(hold(1).exists() && hold(2).exists());
+    // One master may have adopted the hold just before, and then the other one adopts it from there.
+    assert!(hold(1).exists() || hold(2).exists());
+    until("both masters hold", 60, || (hold(1).exists() && hold(2).exists()).then_some(()));
 }
 
 #[test]
