@@ -554,8 +554,12 @@ async fn take_address(
     own: &mut address::Own,
 ) -> Result<Vec<String>, IdentityError> {
     let in_group = !member.peers.is_empty() || !member.founder;
-    let mut peers = rejoin::peers(member, config);
-    peers.extend(pool.trust().addresses().into_iter().filter(|_| in_group));
+    // The configuration of an only master names that master itself, mostly as 127.0.0.1. The route
+    // to this "peer" would put the loopback address into the first tokens.
+    let peers = match in_group {
+        true => [rejoin::peers(member, config), pool.trust().addresses()].concat(),
+        false => Vec::new(),
+    };
     let addresses = moves::look(own, &member.address, in_group, &peers).await;
     let first = addresses.first().cloned().unwrap_or_else(|| own.loopback());
     if member.node == 0 {
