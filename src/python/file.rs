@@ -142,10 +142,6 @@ impl OpenFile {
             .ok_or_else(|| PyValueError::new_err("I/O operation on closed file"))
     }
 
-    fn is_draft(&self) -> bool {
-        lock(&self.cursor).is_draft
-    }
-
     fn opened(&self) -> PyResult<MutexGuard<'_, Opened>> {
         self.opened.get().map(lock).map_err(|error| os_error(&error, &[&self.path]))
     }
@@ -268,6 +264,11 @@ impl OpenFile {
         self.opened.is_inherited()
     }
 
+    /// Whether the file is neither published nor discarded.
+    fn is_draft(&self) -> bool {
+        lock(&self.cursor).is_draft
+    }
+
     #[getter]
     fn closed(&self) -> bool {
         lock(&self.cursor).is_closed
@@ -365,8 +366,33 @@ impl OpenFile {
         outcome.map(drop).map_err(|error| os_error(&error, &[&self.path]))
     }
 
-    /// Gives a draft its name. One that is still open goes on as an ordinary file.
+    /// Opens a closed draft again. The result takes the draft over.
+    fn reopen(&self) -> PyResult<OpenFile> {
+        let mut cursor = lock(&self.cursor);
+        if !cursor.is_draft || !cursor.is_closed {
+            return Err(os_error(&io::Error::from_raw_os_error(libc::EBUSY), &[&self.path]));
+        }
+
+        let mut old = self.opened()?;
+        let (reader, draft_of) = (old.reader.take(), old.draft_of.take());
+        let opened = Local::new(Mutex::new(Opened { calls: old.calls.take(), reader, draft_of }))?;
+        cursor.is_draft = false;
+        Ok(OpenFile {
+            cursor: Mutex::new(Cursor { is_draft: true, ..Cursor::default() }),
+            opened,
+            closes: self.closes.clone(),
+            path: self.path.clone(),
+            writes: true,
+            appends: false,
+        })
+    }
+
+    /// Gives a draft its name, unless it is published or discarded already. One that is still open goes
+    /// on as an ordinary file.
     fn publish(&self, py: Python<'_>, is_new: bool) -> PyResult<()> {
+        if !self.is_draft() {
+            return Ok(());
+        }
         let files = self.opened()?.draft_of.clone().ok_or_else(bad_descriptor)?;
         let buffer = std::mem::take(&mut lock(&self.cursor).buffer);
         self.call(py, buffer, Call::Publish { files, path: self.path.clone(), is_new })?;
@@ -387,6 +413,7 @@ impl OpenFile {
             return Ok(());
         }
         self.end();
+        lock(&self.cursor).is_draft = false;
         let Ok(mut opened) = self.opened() else { return Ok(()) };
         let reader = opened.reader.take();
         let discarding = opened.calls.push(Buffer::default(), Call::Discard);

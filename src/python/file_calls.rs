@@ -88,6 +88,11 @@ impl Calls {
         Calls { latest, loss: Loss::default() }
     }
 
+    /// Moves the file and its calls to the result. Later calls of `self` find the file closed.
+    pub fn take(&mut self) -> Calls {
+        std::mem::replace(self, Calls { latest: oneshot::channel().1, loss: Loss::default() })
+    }
+
     /// Queues the call, which writes the buffer first. The future must be polled to its end.
     pub fn push(&mut self, buffer: Buffer, call: Call) -> impl Future<Output = Outcome> + use<> {
         let (pass, next) = oneshot::channel();

@@ -16,6 +16,19 @@ pub struct Forward {
     doc: Py<PyString>,
 }
 
+/// The end of a transaction's `with` block. No signal handler runs before the transaction has stopped
+/// taking files.
+#[pyfunction]
+#[pyo3(signature = (pending, error_type, /, *_rest))]
+pub fn end_block(
+    pending: &Bound<'_, PyAny>,
+    error_type: &Bound<'_, PyAny>,
+    _rest: &Bound<'_, PyTuple>,
+) -> PyResult<()> {
+    pending.setattr("has_ended", true)?;
+    pending.call_method1("end", (error_type.is_none(),)).map(drop)
+}
+
 #[pymethods]
 impl Forward {
     #[new]

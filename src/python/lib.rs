@@ -21,6 +21,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<file::OpenFile>()?;
     module.add_class::<forward::Forward>()?;
     module.add_function(wrap_pyfunction!(session::credential_key, module)?)?;
+    module.add_function(wrap_pyfunction!(forward::end_block, module)?)?;
     module.add_class::<watch::Watcher>()?;
     module.add_class::<session::Session>()
 }

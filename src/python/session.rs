@@ -75,20 +75,32 @@ async fn read_slice(files: &Filesystem, slice: Slice) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Copies the times, the mode, and the extended attributes that the target accepts.
+/// Succeeds also if the caller may not make this change.
+fn unless_refused(outcome: io::Result<()>) -> io::Result<()> {
+    let refusals = [libc::EPERM, libc::EACCES, libc::EOPNOTSUPP, libc::ENODATA];
+    match outcome {
+        Err(error) if error.raw_os_error().is_some_and(|it| refusals.contains(&it)) => Ok(()),
+        outcome => outcome,
+    }
+}
+
+/// Copies the times and the mode, and the owner, group and extended attributes that the target accepts.
 async fn copy_attributes(files: &Filesystem, from: &Path, to: &Path) -> io::Result<()> {
     let found = files.metadata(from).await?;
+    unless_refused(files.chown(to, None, Some(found.gid())).await)?;
+    unless_refused(files.chown(to, Some(found.uid()), None).await)?;
+
     for name in files.xattr_names(from).await? {
         let copied = async { files.set_xattr(to, &name, files.xattr(from, &name).await?).await };
-        let is_refusal =
-            |errno| [libc::EPERM, libc::EACCES, libc::EOPNOTSUPP, libc::ENODATA].contains(&errno);
-        match copied.await {
-            Err(error) if !error.raw_os_error().is_some_and(is_refusal) => return Err(error),
-            _ => {}
-        }
+        unless_refused(copied.await)?;
     }
     files.set_times(to, Some(found.accessed()), Some(found.modified())).await?;
-    files.set_permissions(to, found.permissions()).await
+
+    // A program must not come to run with the rights of another user or group.
+    let copy = files.metadata(to).await?;
+    let is_foreign = found.is_file() && (copy.uid(), copy.gid()) != (found.uid(), found.gid());
+    let dropped = if is_foreign { libc::S_ISUID | libc::S_ISGID } else { 0 };
+    files.set_permissions(to, Permissions::from_mode(found.permissions().mode() & !dropped)).await
 }
 
 impl Session {

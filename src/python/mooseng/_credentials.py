@@ -31,4 +31,12 @@ def key_in(path: str) -> bytes | None:
         return None
 
 
+def may_be_unusable(path: str) -> bool:
+    """Return whether the file is missing, damaged, or open to other users."""
+    try:
+        return key_in(path) is None or os.stat(path).st_mode & 0o077 != 0
+    except OSError:
+        return True
+
+
 _key_of = functools.lru_cache(maxsize=16)(credential_key)

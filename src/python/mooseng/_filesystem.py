@@ -158,9 +158,14 @@ class Filesystem:
         self._scope.files.add(file)
         return cast("IO[Any]", file)
 
-    def _draft(self, path: str) -> Writer:
+    def _draft(self, path: str, mode: str = "wb", *, is_private: bool = False) -> Writer:
         """Open a file without a name, which its `_native` can publish at `path` or discard."""
-        raw = File(self._scope, self._session().draft(path, umask()), path, "wb")
+        native = self._session().draft(path, 0o077 if is_private else umask())
+        return Writer(File(self._scope, native, path, mode), _WRITE_BUFFER_BYTES)
+
+    def _reopen_draft(self, closed: Writer, mode: str) -> Writer:
+        """Open a closed draft again, which the result takes over."""
+        raw = File(self._scope, closed._native.reopen(), closed.name, mode)
         return Writer(raw, _WRITE_BUFFER_BYTES)
 
     def read_bytes(self, path: Path, start: int | None = None, end: int | None = None) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import os
 import posixpath
 import stat
 import uuid
@@ -12,6 +13,8 @@ from ._filesystem import Filesystem
 
 # A new file has such a name for a moment in a move between volumes, and with masters of 0.5.0.
 DRAFT_PREFIX = ".mooseng-draft-"
+# A piece of a file with only these bytes takes no space in its copy.
+_HOLE = bytes(256 << 10)
 
 
 def move(files: Filesystem, source: str, target: str, *, merges: bool) -> None:
@@ -52,32 +55,45 @@ def _move_to_other_volume(files: Filesystem, source: str, target: str, *, merges
             raise OSError(errno.ENOTEMPTY, "Directory not empty", source, None, target)
         return _merge(files, source, target)
 
-    copied = _copy_tree(files, source, target)
+    copied = _copy_tree(files, source, target, {})
     # The originals go only when their copies are durable. Files that came meanwhile stay.
     files.sync()
     for path, was_dir in copied:
         (files.rmdir if was_dir else files.remove)(path)
 
 
-def _copy_tree(files: Filesystem, source: str, target: str) -> list[tuple[str, bool]]:
-    """Return each copied path after those below it, and whether it is a directory."""
-    mode = files.stat(source, follow_symlinks=False).st_mode
-    copied = []
-    if stat.S_ISLNK(mode):
+def _copy_tree(
+    files: Filesystem, source: str, target: str, copies: dict[int, str]
+) -> list[tuple[str, bool]]:
+    """Return each copied path after those below it, and whether it is a directory.
+
+    Only the caller can use a copy until it has the permissions of its original. `copies` has the
+    copy of each inode with several names.
+    """
+    found = files.stat(source, follow_symlinks=False)
+    if stat.S_ISLNK(found.st_mode):
         with contextlib.suppress(FileNotFoundError):
             files.remove(target)
         files.symlink(files.readlink(source), target)
         return [(source, False)]
+    if found.st_ino in copies:
+        files.link(copies[found.st_ino], target)
+        return [(source, False)]
 
-    if stat.S_ISDIR(mode):
+    copied = []
+    if stat.S_ISDIR(found.st_mode):
         if not files.exists(target):
             files.mkdir(target)
+        files.chmod(target, 0o700)
         for name in files.listdir(source):
-            copied += _copy_tree(files, posixpath.join(source, name), posixpath.join(target, name))
+            paths = posixpath.join(source, name), posixpath.join(target, name)
+            copied += _copy_tree(files, *paths, copies)
     else:
         _copy_file(files, source, target)
+        if found.st_nlink > 1:
+            copies[found.st_ino] = target
     files._session().copystat(source, target)
-    return [*copied, (source, stat.S_ISDIR(mode))]
+    return [*copied, (source, stat.S_ISDIR(found.st_mode))]
 
 
 def _copy_file(files: Filesystem, source: str, target: str) -> None:
@@ -88,11 +104,15 @@ def _copy_file(files: Filesystem, source: str, target: str) -> None:
     except FileNotFoundError:
         name = target
 
-    draft = files._draft(name)
+    draft = files._draft(name, is_private=True)
     try:
         with files.open(source, "rb", 0) as original:
-            while piece := original.read(4 << 20):
-                draft.write(piece)
+            while piece := original.read(len(_HOLE)):
+                if piece == _HOLE:
+                    draft.seek(len(piece), os.SEEK_CUR)
+                else:
+                    draft.write(piece)
+        draft.truncate()
         draft.close()
         draft._native.publish(True)
     finally:

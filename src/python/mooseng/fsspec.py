@@ -46,9 +46,15 @@ class _CachedByCredential(type(AbstractFileSystem)):  # type: ignore[misc]
     def __call__(cls, *arguments: Any, **options: Any) -> Any:
         backend = cls._without_connecting(*arguments, **options)
         # fsspec's caching wrappers take each later error for a missing file.
-        if _credentials.key_in(backend._connection.settings.credential) is None:
+        if _credentials.may_be_unusable(backend._connection.settings.credential):
             backend._connection.session()
-        return backend
+
+        transactions = backend._transactions.for_caller()
+        if transactions is backend._transactions:
+            return backend
+        view = object.__new__(type(backend))
+        vars(view).update(vars(backend), _transactions=transactions)
+        return view
 
     def _without_connecting(cls, *arguments: Any, **options: Any) -> Any:
         if cls.__init__ is not MooseNGFileSystem.__init__ or len(arguments) > 1:  # type: ignore[misc]
@@ -270,7 +276,13 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
         path = self._strip_protocol(path)
         files = self.files
         file: Any
-        if "r" in mode:
+        keeps_content = "a" in mode or ("r" in mode and "+" in mode)
+        if keeps_content and (earlier := self._written(path)):
+            # The commit would replace the file that the path has now.
+            file = self._as_draft(files._reopen_draft(earlier, mode), earlier.is_new)
+            self.transaction.files.append(file)
+            files._scope.files.add(file)
+        elif "r" in mode:
             file = files.open(path, mode)
             file.size = file.raw.stat().st_size
         elif autocommit or "a" in mode:
@@ -279,18 +291,32 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
                 # An append, such as that to a log, cannot be taken back.
                 file.commit = file.discard = lambda: None
         else:
-            file = self._draft(path, is_new="x" in mode)
+            file = self._draft(path, mode)
+            self._transactions.forget_settled()
             self.transaction.files.append(file)
             files._scope.files.add(file)
         file.fs = self
         file.path = path
         return file
 
-    def _draft(self, path: str, is_new: bool) -> Any:
+    def _written(self, path: str) -> Any:
+        """Return the newest draft for this path in the caller's transaction."""
+        pending = self._transactions.current()
+        for file in list(pending.files)[::-1] if pending else ():
+            if isinstance(file, Writer) and file.name == path and file._native.is_draft():
+                return file
+        return None
+
+    def _draft(self, path: str, mode: str) -> Any:
         """Open a file that gets its name by `commit`, and leaves nothing behind before that."""
-        if is_new and self._own_mode(path) is not None:
+        if "x" in mode and self._own_mode(path) is not None:
             raise os_error(errno.EEXIST, path)
-        file: Any = self._with_parents(path, lambda: self.files._draft(path))
+        file = self._with_parents(path, lambda: self.files._draft(path, mode))
+        return self._as_draft(file, is_new="x" in mode)
+
+    @staticmethod
+    def _as_draft(file: Any, is_new: bool) -> Any:
+        file.is_new = is_new
         file.commit = functools.partial(file._native.publish, is_new)
         file.discard = file._native.discard
         return file
@@ -298,24 +324,28 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
     @contextlib.contextmanager
     def _replacing(self, path: str, mode: str) -> Iterator[Writer]:
         """Open a file for its whole content, which replaces the old one in one step if it can."""
-        is_new = mode == "create"
+        mode = "xb" if mode == "create" else "wb"
+        pending = self._transactions.current()
         draft = None
         try:
-            draft = self._draft(path, is_new)
+            draft = self._draft(path, mode)
         except PermissionError:
             # A file may be writable although its directory is not.
-            if self._intrans:
+            if pending:
                 raise
         if draft is None:
-            with self.open(path, "xb" if is_new else "wb") as file:
+            with self.open(path, mode) as file:
                 yield file
             return
 
         try:
             yield draft
             draft.close()
-            if self._intrans:
-                self.transaction.files.append(draft)
+            # Another thread may have ended the transaction meanwhile.
+            if pending and pending.is_alive():
+                pending.files.append(draft)
+            elif pending and not pending.is_committed:
+                raise os_error(errno.ECANCELED, path)
             else:
                 draft.commit()
         except BaseException:
@@ -354,6 +384,10 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
         if not isinstance(path, list) and paths == [self._strip_protocol(path)]:
             return self.cat_file(paths[0], start, end)
         results = self.cat_ranges(paths, start, end, on_error="return")
+        if on_error == "return" and any(map(_may_be_outage, results)):
+            # fsspec's mapper omits the returned errors. This raises if they concern all files.
+            self.files.stat("/")
+
         found = {}
         for one, result in zip(paths, results, strict=True):
             if recursive and isinstance(result, IsADirectoryError):
@@ -550,6 +584,12 @@ def _topmost(paths: list[str]) -> list[str]:
 
 def _is_listed(name: str) -> bool:
     return not name.startswith(DRAFT_PREFIX)
+
+
+def _may_be_outage(result: bytes | OSError) -> bool:
+    return isinstance(result, PermissionError) or (
+        isinstance(result, OSError) and _is_unknown(result)
+    )
 
 
 def _is_unknown(error: OSError) -> bool:

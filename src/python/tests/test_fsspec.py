@@ -114,6 +114,33 @@ def test_mv_enters_another_volume(fs: Any, cluster: Cluster, urls: Export) -> No
     assert (fs.cat("inner/s/link"), fs.cat("inner/s/a.csv")) == (b"c", b"a")
 
 
+def test_mv_to_another_volume_keeps_owners_links_and_holes(
+    fs: Any, cluster: Cluster, urls: Export
+) -> None:
+    cluster.admin("volume", "create", f"/{urls.name}/inner")
+    fs.pipe("s/program", b"code")
+    fs.files.link("s/program", "s/link")
+    os.chown(urls.mount / "s/program", 1234, 1234)
+    fs.chmod("s/program", 0o4755)
+    fs.touch("s/sparse")
+    os.truncate(urls.mount / "s/sparse", 64 << 20)
+
+    fs.mv("s", "inner")
+    program, sparse = (os.stat(urls.mount / "inner/s" / name) for name in ("program", "sparse"))
+    assert (program.st_uid, program.st_gid, program.st_nlink) == (1234, 1234, 2)
+    assert (program.st_mode, sparse.st_size, sparse.st_blocks) == (0o104755, 64 << 20, 0)
+
+
+def test_a_failed_mv_exposes_nothing(fs: Any, cluster: Cluster, urls: Export) -> None:
+    cluster.admin("volume", "create", f"/{urls.name}/inner")
+    fs.pipe("s/secret", b"secret")
+    os.mkfifo(urls.mount / "s/uncopyable")
+    fs.chmod("s", 0o700)
+    with pytest.raises(OSError):
+        fs.mv("s", "inner")
+    assert fs.info("inner/s")["mode"] & 0o777 == 0o700
+
+
 def test_rm_keeps_what_lies_below_maxdepth(fs: Any) -> None:
     fs.pipe(TREE)
     fs.rm("s", recursive=True, maxdepth=1)

@@ -5,6 +5,7 @@ import os
 import pickle
 import shutil
 import stat
+import time
 from pathlib import Path
 from typing import Any
 
@@ -48,6 +49,24 @@ def test_a_failure_to_connect_is_no_missing_file(
 def test_a_caching_wrapper_reports_a_missing_credential(tmp_path: Path) -> None:
     with pytest.raises(ConnectionError):
         fsspec.url_to_fs("simplecache::mooseng://f", mooseng={"credential": tmp_path / "none"})
+
+
+def test_a_caching_wrapper_reports_a_readable_credential(export: Export) -> None:
+    export.credential.chmod(0o644)
+    with pytest.raises(ConnectionError):
+        fsspec.url_to_fs("simplecache::mooseng://f", mooseng={"credential": export.credential})
+
+
+def test_a_mapper_omits_no_keys_of_a_revoked_export(cluster: Cluster, export: Export) -> None:
+    fs = fsspec.filesystem("mooseng", credential=export.credential)
+    fs.pipe({"d/a": b"", "d/b": b""})
+    mapper = fs.get_mapper("/d")
+    cluster.admin("export", "remove", export.name, "--now")
+
+    deadline = time.monotonic() + 60
+    with pytest.raises(OSError):
+        while time.monotonic() < deadline:
+            assert len(mapper.getitems(["a", "b"], on_error="omit")) == 2
 
 
 def test_a_worker_may_have_the_same_credential_elsewhere(
