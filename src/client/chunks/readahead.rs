@@ -1,8 +1,8 @@
 //! Read-ahead: when the client reads bytes before a program asks for them, and how many. All
 //! readers of a mount share the memory for these bytes.
 
-use mooseng_core::fault;
 use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_core::{fault, guard};
 use std::time::Duration;
 
 /// Sequential readers are counted in periods of this length.
@@ -10,6 +10,9 @@ const PERIOD: Duration = Duration::from_secs(1);
 
 /// Beyond one window, the client reads ahead at most so many times what the program has read.
 const GROWTH: u64 = 8;
+/// A run that begins inside a file is often one record. The client reads ahead at most this part of
+/// what the program has read of it.
+const INNER_RUN_DIVISOR: u64 = 4;
 
 /// Counts the open files that are read sequentially, and divides the memory for read-ahead among
 /// them. If they read ahead more bytes than the cache holds, bytes would be evicted before their
@@ -57,20 +60,71 @@ impl Readers {
 /// How one open file is being read.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReadAhead {
-    /// End of the last read.
-    next: u64,
-    /// Sequential reads in a row.
-    streak: u32,
+    run: Run,
     /// End of what was read ahead.
     until: u64,
     /// The period in which this file was last counted among the readers.
     counted: Option<Mono>,
 }
 
+/// Reads of which each lies near the one before.
+#[derive(Clone, Copy, Debug, Default)]
+struct Run {
+    /// Whether the first read was not at the beginning of the file.
+    is_inner: bool,
+    /// End of the furthest read.
+    next: u64,
+    /// Number of reads that have followed another one.
+    streak: u32,
+    /// Bytes of all reads.
+    read_bytes: u64,
+    /// Recent bytes that the program has read, and that it has jumped over.
+    used: u64,
+    skipped: u64,
+}
+
+impl Run {
+    /// Reads of several kernel threads arrive slightly out of order, so a read near the last one
+    /// continues the run.
+    fn is_continued_at(&self, off: u64, window: u64) -> bool {
+        off == self.next || (self.streak > 0 && off.abs_diff(self.next) <= window / 2)
+    }
+
+    fn add(&mut self, off: u64, len: u64, window: u64) {
+        // A late read fills a gap that an earlier one has left.
+        let filled = self.next.saturating_sub(off).min(len);
+        self.skipped = (self.skipped + off.saturating_sub(self.next)).saturating_sub(filled);
+        self.used += len;
+        if self.used + self.skipped > window * 2 {
+            self.used /= 2;
+            self.skipped /= 2;
+        }
+
+        self.next = self.next.max(off + len);
+        self.streak = self.streak.saturating_add(1);
+        self.read_bytes += len;
+    }
+
+    /// How many bytes are worth reading ahead after a read of `len` bytes.
+    fn lead(&self, len: u64, window: u64, windows: u64) -> u64 {
+        if guard!(JUMPS_ARE_READ_AHEAD, self.skipped * 2 > self.used) {
+            return 0;
+        }
+
+        // A program that reads only the head of a file wastes at most one window, or a multiple of
+        // what it has read.
+        let most = match self.is_inner {
+            true => (self.read_bytes / INNER_RUN_DIVISOR).min(window * windows),
+            false => (self.read_bytes * GROWTH).clamp(window, window * windows),
+        };
+        (len << self.streak.min(16)).min(most)
+    }
+}
+
 impl ReadAhead {
     /// Records that a program reads `[off, off + len)`. Returns the range to read ahead now, at
-    /// most `windows` times `window` bytes. Reads of several kernel threads arrive slightly out of
-    /// order, so a read near the last one counts as sequential.
+    /// most `windows` times `window` bytes. The client reads ahead only while the program uses most
+    /// of the bytes that it passes.
     pub fn read(
         &mut self,
         off: u64,
@@ -79,21 +133,20 @@ impl ReadAhead {
         readers: &Readers,
     ) -> Option<(u64, u64)> {
         let end = off + len;
-        let near = off <= self.next.saturating_add(window / 2)
-            && off.saturating_add(window / 2) >= self.next;
-        let follows = self.streak > 0 && near || off == self.next;
-        if !follows || len == 0 {
-            *self = ReadAhead { next: end, streak: 0, until: end, counted: self.counted };
+        if len == 0 || !self.run.is_continued_at(off, window) {
+            self.run = Run { is_inner: off > 0, next: end, read_bytes: len, ..Run::default() };
+            self.until = end;
             return None;
         }
-        self.next = self.next.max(end);
-        self.streak = self.streak.saturating_add(1);
-        let share = readers.share(&mut self.counted);
-        // A program that reads only the head of a file wastes at most one window, or a multiple of
-        // what it has read.
-        let most = (len * u64::from(self.streak) * GROWTH).clamp(window, window * windows);
-        let ahead = (len << self.streak.min(16)).min(most).min(share);
+
+        self.run.add(off, len, window);
         self.until = self.until.max(end);
+        let lead = self.run.lead(len, window, windows);
+        if lead < len {
+            return None;
+        }
+
+        let ahead = lead.min(readers.share(&mut self.counted));
         // While the program has used less than half a window of what was read ahead, no more are
         // read. So there are few large reads instead of many small ones.
         if ahead < len || self.until >= end + ahead - ahead.min(window).div_ceil(2) {
@@ -158,6 +211,28 @@ mod tests {
         for off in [50u64 << 20, 7 << 20, 900 << 20, 30 << 20] {
             assert_eq!(ahead.read(off, 4096, (W, 1), &alone()), None);
         }
+    }
+
+    /// The bytes that are read ahead for reads of this length at these offsets.
+    fn read_ahead_for(ahead: &mut ReadAhead, offsets: impl Iterator<Item = u64>, len: u64) -> u64 {
+        let ranges = offsets.filter_map(|off| ahead.read(off, len, (W, 1), &alone()));
+        ranges.map(|(from, to)| to - from).sum()
+    }
+
+    #[test]
+    fn a_stream_that_begins_to_jump_is_soon_not_read_ahead() {
+        let mut ahead = ReadAhead::default();
+        read_ahead_for(&mut ahead, (0..1024).map(|nth| nth << 20), 1 << 20);
+
+        let wasted = read_ahead_for(&mut ahead, (1024..2048).map(|nth| nth << 20), 64 << 10);
+        assert!(wasted <= W, "{wasted} bytes");
+    }
+
+    #[test]
+    fn a_stream_inside_a_file_gets_a_whole_window() {
+        let mut ahead = ReadAhead::default();
+        read_ahead_for(&mut ahead, (100..164).map(|nth| nth << 20), 1 << 20);
+        assert!(ahead.until >= (164 << 20) + W / 2);
     }
 
     #[test]
