@@ -21,6 +21,9 @@ pub const IN_FLIGHT_MAX: u32 = 2;
 /// An entry of this many bytes is short enough for every link.
 const ENTRY_BYTES_ANY_LINK: usize = 16 << 10;
 
+/// An entry lets other tasks run at most so many times before it is closed.
+const YIELDS_MAX: usize = 4;
+
 /// Term and index of a proposal's log entry, and its outcome.
 pub type Done = (Term, LogIndex, pb::Outcome);
 
@@ -46,6 +49,7 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
         let slots_needed = if core.overlaps_entries() { 1 } else { IN_FLIGHT_MAX };
         let take_slots = || core.slots.clone().acquire_many_owned(slots_needed);
         let mut slots = take_slots().await;
+        admit_arrived_calls(&queue).await;
         let mut bytes = first.proposal.encoded_len();
         let mut batch = vec![first];
         let mut piece = None;
@@ -104,6 +108,19 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
                 });
             }
             Err(_) => answer(&core, None, answers),
+        }
+    }
+}
+
+/// Lets the calls that have arrived queue their proposals. Network threads pass each call to this
+/// thread as a task, and the scheduler would otherwise sync one proposal before it starts the next
+/// task. No timer is involved, so a lone writer does not wait.
+async fn admit_arrived_calls(queue: &mpsc::Receiver<Waiting>) {
+    for _ in 0..YIELDS_MAX {
+        let before = queue.len();
+        tokio::task::yield_now().await;
+        if queue.len() == before {
+            return;
         }
     }
 }

@@ -235,6 +235,32 @@ async fn many_proposals_share_an_entry() {
     remove(&place.dir).expect("removed");
 }
 
+/// Network threads pass calls to the main thread in this way.
+#[tokio::test]
+async fn calls_that_other_threads_have_passed_on_share_an_entry() {
+    let place = place("passed", 1, Limits::production());
+    let running = found(&place).await;
+    let before = running.node.metrics().fsyncs;
+
+    let main = seam::Spawner::current();
+    let pass_on = |nonce| {
+        let node = running.node.clone();
+        main.spawn(async move { node.propose(session(nonce)).await.expect("proposed") })
+    };
+    #[allow(clippy::disallowed_methods)]
+    let calls = std::thread::scope(|scope| {
+        scope.spawn(|| Vec::from_iter((1..=12).map(pass_on))).join().expect("passed on")
+    });
+    for call in calls {
+        call.await.expect("done");
+    }
+
+    let fsyncs = running.node.metrics().fsyncs - before;
+    assert!(fsyncs <= 2, "12 calls take {fsyncs} fsyncs");
+    running.stop().await;
+    remove(&place.dir).expect("removed");
+}
+
 /// Starts a new master that joins the group of `first`.
 async fn join_group(first: &Running, place: &mut Place) -> Running {
     prepare(&place.disk(), &place.limits).expect("an empty log");
