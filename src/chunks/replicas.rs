@@ -5,6 +5,7 @@
 //! a damaged one is also reported for repair. If a server takes much longer than reads usually do,
 //! the client asks the others meanwhile (invariant N3).
 
+mod lists;
 mod stripes;
 
 use super::open_chunk::{Site, named, sites};
@@ -429,6 +430,16 @@ impl Replicas {
     /// Reads blocks from one replica and verifies them: with one call, or piece by piece if the
     /// link is too slow.
     async fn read(&self, info: &Info, site: &Site, offset: u64, len: u64) -> Result<Bytes, Bad> {
+        let (_queued, fits_one_call) = self.enqueue(site, len);
+        if fits_one_call {
+            return self.read_piece(info, site, offset, len).await;
+        }
+        // The box keeps the future of every read small.
+        Box::pin(self.read_in_pieces(info, site, offset, len)).await
+    }
+
+    /// Counts a read in its server's queue. Also returns whether the link can take it at once.
+    fn enqueue(&self, site: &Site, len: u64) -> (Queued, bool) {
         let queued = Queued(self.queue(site), len);
         let (piece, is_known) = self.piece_of(site, &queued.0);
         let all = queued.0.bytes.fetch_add(len, Ordering::Relaxed) + len;
@@ -438,11 +449,7 @@ impl Replicas {
         };
         // A short read is mostly one that a program waits for.
         let is_short = len <= SHORT_BYTES && (all <= piece * 4 || self.has_room(site));
-        if all <= piece || (len <= piece && (is_short || (is_known && is_quick()))) {
-            return self.read_piece(info, site, offset, len).await;
-        }
-        // The box keeps the future of every read small.
-        Box::pin(self.read_in_pieces(info, site, offset, len)).await
+        (queued, all <= piece || (len <= piece && (is_short || (is_known && is_quick()))))
     }
 
     /// Most bytes that one call should ask of this replica, and whether its own link has shown
@@ -462,6 +469,16 @@ impl Replicas {
         self.pool.room(&site.address, Direction::In) >= ROOMY_PIECE_BYTES
     }
 
+    /// Waits until the link can take one more piece. The result keeps its place.
+    async fn make_way<'a>(&'a self, site: &Site, queue: &'a Queue) -> impl Sized + use<'a> {
+        let is_known = self.piece_of(site, queue).1;
+        let is_roomy = is_known && self.has_room(site);
+        // On a link that may be very slow, a second call could miss its deadline behind the first.
+        let first = if is_known { None } else { Some(queue.first.lock().await) };
+        let piece = if is_roomy { None } else { Some(self.pieces.acquire().await) };
+        (first, piece)
+    }
+
     async fn read_in_pieces(
         &self,
         info: &Info,
@@ -475,12 +492,7 @@ impl Replicas {
         let queue = self.queue(site);
         let _turn = queue.turns.acquire().await;
         while (all.len() as u64) < len {
-            let is_known = self.piece_of(site, &queue).1;
-            let is_roomy = is_known && self.has_room(site);
-            // On a link that may be very slow, a second call could miss its deadline behind the
-            // first.
-            let _first = if is_known { None } else { Some(queue.first.lock().await) };
-            let _piece = if is_roomy { None } else { Some(self.pieces.acquire().await) };
+            let _way = self.make_way(site, &queue).await;
             if failed_until() > failed_before {
                 // The server has failed another read meanwhile. This one need not wait for a
                 // deadline of its own.
@@ -507,22 +519,9 @@ impl Replicas {
             offset,
             len,
             ticket: site.ticket.clone(),
+            further: Vec::new(),
         };
-        let deadline = self.limits.chunk_read_deadline;
-        let pool = &self.pool;
-        let began = seam::now();
-        let answer = pool.call::<calls::Read>(&site.address, &request, Vec::new(), deadline).await;
-        if answer.is_err() || len > BLOCK {
-            *self.queue(site).known_until.lock() =
-                if answer.is_ok() { seam::now() + CROWDED_FOR } else { Mono(0) };
-        }
-        let (reply, payload) = match answer {
-            Ok(answer) => answer,
-            Err(error) => return Err(self.failed(chunk, site, &error)),
-        };
-        self.took(site, seam::now().since(began));
-        self.counts.reads.fetch_add(1, Ordering::Relaxed);
-        self.counts.bytes.fetch_add(payload.len() as u64, Ordering::Relaxed);
+        let (reply, payload) = self.call(chunk, site, &request).await?;
         let shard = layout.crc_shard(site.replica.shard as usize);
         let server = site.server;
         let length = reply.length;
@@ -541,6 +540,29 @@ impl Replicas {
             return Err(Bad::Corrupt);
         }
         Ok(data)
+    }
+
+    /// Makes one call, and records what it shows of the server and its link.
+    async fn call(
+        &self,
+        chunk: ChunkId,
+        site: &Site,
+        request: &pb::ReadRequest,
+    ) -> Result<(pb::ReadReply, Bytes), Bad> {
+        let deadline = self.limits.chunk_read_deadline;
+        let began = seam::now();
+        let answer =
+            self.pool.call::<calls::Read>(&site.address, request, Vec::new(), deadline).await;
+        if answer.is_err() || request.bytes() > BLOCK {
+            *self.queue(site).known_until.lock() =
+                if answer.is_ok() { seam::now() + CROWDED_FOR } else { Mono(0) };
+        }
+
+        let (reply, payload) = answer.map_err(|error| self.failed(chunk, site, &error))?;
+        self.took(site, seam::now().since(began));
+        self.counts.reads.fetch_add(1, Ordering::Relaxed);
+        self.counts.bytes.fetch_add(payload.len() as u64, Ordering::Relaxed);
+        Ok((reply, payload))
     }
 
     /// What a failed call says about the replica. Reports a damaged one, and remembers a server

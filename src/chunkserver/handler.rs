@@ -1,20 +1,18 @@
 //! Answers the calls of clients, masters and other chunkservers.
 
+mod reads;
+
 use super::{Shared, add, changes, rebuild};
 use mooseng_core::ids::Term;
 use mooseng_core::limits::HOLES_MAX;
 use mooseng_core::trust::Trust;
 use mooseng_core::trust::ticket::Right;
-use mooseng_core::{guard, mark, pb, seam, shrunk};
-use mooseng_store::{Append, Blocks, ReplicaId, Status, StoreError, Writer};
+use mooseng_core::{guard, mark, pb, seam};
+use mooseng_store::{Append, ReplicaId, Status, StoreError};
 use mooseng_wire::{Call, Handler, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
-/// Reads of at most this many bytes are answered at once, without another thread, if their bytes
-/// are in memory.
-const INLINE_READ_BYTES: u64 = 256 << 10;
 /// Most replicas in one Stat call.
 const STAT_REPLICAS_MAX: usize = 4096;
 
@@ -44,7 +42,7 @@ impl Handler for Answers {
                     sync(&shared, &peer, &request).await.inspect(|_| syncs.ended(began))
                 }
                 calls::Read::METHOD => {
-                    read(&shared, &peer, &request).await.inspect(|_| reads.ended(began))
+                    reads::read(&shared, &peer, &request).await.inspect(|_| reads.ended(began))
                 }
                 _ if guard!(
                     SERVER_OBEYS_UNLISTED_KEY,
@@ -183,51 +181,6 @@ async fn sync(shared: &Shared, peer: &Peer, request: &Incoming) -> Result<Outgoi
     let durable =
         shared.found(id).map_err(refusal)?.sync(id, question.up_to).await.map_err(refusal)?;
     Ok(Outgoing::new::<calls::Sync>(&pb::SyncReply { durable }))
-}
-
-async fn read(shared: &Shared, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
-    let question = request.decode::<calls::Read>()?;
-    check_ticket(shared, peer, &question.ticket, question.replica, Right::Read)?;
-    if !mooseng_core::trust::ticket::opens(&question.ticket, question.offset, question.len) {
-        return Err(Refusal::new(RefusalCode::Unproven, "the ticket is for other bytes"));
-    }
-    let id = replica(question.replica.as_ref())?;
-    let offset = question.offset;
-    let len = question.len;
-    let writer = shared.found(id).map_err(refusal)?;
-    let store = writer.store();
-    let mut blocks = read_blocks(shared, &writer, id, offset, len).await.map_err(refusal)?;
-    if blocks.length < offset.saturating_add(len) && store.status(id).is_some_and(|s| s.corrupt) {
-        // The end of a damaged replica may be readable by now. If it is not, the reply holds only
-        // the blocks before it.
-        let _ = writer.review(id).await;
-        blocks = read_blocks(shared, &writer, id, offset, len).await.map_err(refusal)?;
-    }
-    let Blocks { offset, length, crcs, data } = blocks;
-    add(&shared.counters.reads, 1);
-    add(&shared.counters.read_bytes, data.len());
-    let reply = pb::ReadReply { crcs, offset, length };
-    Ok(Outgoing::new::<calls::Read>(&reply).with_payload(vec![data]))
-}
-
-/// Reads from memory if the range is short and its bytes are there, else on a thread that may wait
-/// for the disk.
-async fn read_blocks(
-    shared: &Shared,
-    writer: &Writer,
-    id: ReplicaId,
-    offset: u64,
-    len: u64,
-) -> Result<Blocks, StoreError> {
-    if len <= shrunk!(INLINE_READ_BYTES, 8 << 10) {
-        let found = writer.store().read_resident(id, offset, len)?;
-        seam::settle().await;
-        if let Some(blocks) = found {
-            shared.counters.resident_reads.fetch_add(1, Ordering::Relaxed);
-            return Ok(blocks);
-        }
-    }
-    writer.read(id, offset, len).await
 }
 
 /// Seals a replica. If it is shorter than asked, it stays as it is, and the reply gives its length;

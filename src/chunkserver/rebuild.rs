@@ -364,6 +364,7 @@ impl Rebuild<'_> {
             offset: at,
             len: len as u64,
             ticket: ticket.clone(),
+            further: Vec::new(),
         };
         let answer =
             self.shared.pool.call::<calls::Read>(address, &request, vec![], deadline).await;

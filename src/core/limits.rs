@@ -38,6 +38,8 @@ pub const FILE_BYTES_MAX: u64 = 1 << 60;
 pub const FRAME_BODY_BYTES_MAX: usize = 8 << 20;
 /// Longest payload of a frame, bytes.
 pub const FRAME_PAYLOAD_BYTES_MAX: usize = 16 << 20;
+/// Most ranges in one read from a chunkserver, which reads them one after another.
+pub const READ_RANGES_MAX: usize = 64;
 /// Longest body of a request, bytes. It is shorter than a reply's, because a server holds the
 /// requests of many peers.
 pub const REQUEST_BODY_BYTES_MAX: usize = 1 << 20;

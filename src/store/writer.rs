@@ -144,11 +144,20 @@ impl Writer {
         &self.store
     }
 
-    /// [`Store::read`], at most `READS_AT_ONCE` at a time.
-    pub async fn read(&self, id: ReplicaId, offset: u64, len: u64) -> Result<Blocks, StoreError> {
+    /// [`Store::read`] of each range, at most `READS_AT_ONCE` such lists at a time.
+    pub async fn read_ranges(
+        &self,
+        id: ReplicaId,
+        ranges: Vec<mooseng_core::pb::ReadRange>,
+    ) -> Result<Vec<Blocks>, StoreError> {
         let read = move |store: &Arc<Store>| {
-            let call = store.begin_call();
-            (store.read(id, offset, len), call)
+            let mut call = None;
+            let found = ranges.into_iter().map(|range| {
+                // Each range is a call of its own, or a long list would make the disk seem slow.
+                call = Some(store.begin_call());
+                store.read(id, range.offset, range.len)
+            });
+            (found.collect(), call)
         };
         self.in_turn(read).await.0
     }

@@ -33,7 +33,7 @@ struct Row {
 
 macro_rules! calls {
     ($($(#[$doc:meta])* $method:literal $name:ident($request:ident) -> $reply:ident
-        $(, bulk: $bulk:literal)? $(, own_crcs: $own:literal)? $(, asks_for: $len:ident)?;)*) => {
+        $(, bulk: $bulk:literal)? $(, own_crcs: $own:literal)? $(, asks_for: $len:expr)?;)*) => {
         $($(#[$doc])*
         pub struct $name;
 
@@ -45,7 +45,8 @@ macro_rules! calls {
             type Reply = pb::$reply;
 
             $(fn reply_bytes(request: &Self::Request) -> usize {
-                request.$len as usize
+                let len: fn(&Self::Request) -> u64 = $len;
+                len(request) as usize
             })?
         })*
 
@@ -109,7 +110,7 @@ calls! {
     /// Master to master: its fitness and state hash, after it has carried out an order.
     45 Inspect(InspectRequest) -> InspectReply;
     /// Master to master: send a part of a copy of the tables (in the reply's payload).
-    46 CopyTables(CopyTablesRequest) -> CopyTablesReply, bulk: true, asks_for: len;
+    46 CopyTables(CopyTablesRequest) -> CopyTablesReply, bulk: true, asks_for: |it| it.len.into();
     /// Master or chunkserver to leader: may this daemon stop now?
     47 Depart(DepartRequest) -> DepartReply;
     /// Chunkserver to leader: register this server with its disks.
@@ -125,7 +126,7 @@ calls! {
     /// Client to chunkserver: make appended bytes durable.
     81 Sync(SyncRequest) -> SyncReply;
     /// Client or chunkserver to chunkserver: read bytes (in the reply's payload).
-    82 Read(ReadRequest) -> ReadReply, bulk: true, own_crcs: true, asks_for: len;
+    82 Read(ReadRequest) -> ReadReply, bulk: true, own_crcs: true, asks_for: pb::ReadRequest::bytes;
     /// Leader to chunkserver: cut a replica at its final length.
     83 Seal(SealRequest) -> SealReply;
     /// Leader to chunkserver: delete a replica by its id.

@@ -3,6 +3,8 @@
 //! However many programs read, the ranges that are being fetched take about half as much memory
 //! as the cache; the sources of lost shards are not counted. Further readers wait.
 
+mod scattered;
+
 use super::block_cache::BlockCache;
 use super::disk_cache::{self, DiskCache, SEGMENT_BYTES};
 use super::readahead::Readers;

@@ -13,7 +13,7 @@ use crate::handles::OpenFile;
 use crate::masters::throttle::Use;
 use crate::types::Handle;
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::ChunkId;
@@ -169,6 +169,7 @@ impl Client {
         &self,
         parts: Vec<Part>,
     ) -> Result<Vec<Bytes>, (ChunkId, ReadError)> {
+        let prefetch = self.fetcher.prefetch_scattered(&parts);
         let fetches = parts.into_iter().map(|part| async move {
             match part {
                 Part::Memory(data) => Ok(vec![data]),
@@ -184,7 +185,7 @@ impl Client {
             }
         });
         let mut found = Vec::new();
-        for part in join_all(fetches).await {
+        for part in join(prefetch, join_all(fetches)).await.1 {
             found.extend(part?);
         }
         Ok(found)
@@ -206,15 +207,18 @@ impl Client {
         let _no_appends = self.land_before(&open.inode, u64::MAX).await?;
         self.refresh(&open.inode).await?;
         let mut at = off;
+        // A program may seek from each fragment to the next, so a seek must not look at all of them.
+        let mut window = SHORT_BYTES;
         for _ in 0..ATTEMPTS_MAX * 1024 {
             let (parts, size) = {
                 let mut state = open.inode.lock();
                 let size = state.placed_size();
-                (plan(&mut state, at, size.saturating_sub(at)), size)
+                (plan(&mut state, at, size.saturating_sub(at).min(window)), size)
             };
             if at >= size {
                 return if want_data || off >= size { Err(Errno::ENXIO) } else { Ok(size) };
             }
+            window = window.saturating_mul(2);
             let mut unknown = None;
             for part in parts {
                 let (is_data, len) = match part {

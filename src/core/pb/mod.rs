@@ -30,6 +30,19 @@ impl Chunk {
     }
 }
 
+impl ReadRequest {
+    /// The first range, and then the further ones.
+    pub fn ranges(&self) -> impl Iterator<Item = ReadRange> {
+        let first = ReadRange { offset: self.offset, len: self.len };
+        std::iter::once(first).chain(self.further.iter().copied())
+    }
+
+    /// The length of all ranges together.
+    pub fn bytes(&self) -> u64 {
+        self.ranges().fold(0, |sum, range| sum.saturating_add(range.len))
+    }
+}
+
 impl Roster {
     /// The epoch of the cluster in which this roster was made (invariant R4).
     pub fn epoch(&self) -> u64 {

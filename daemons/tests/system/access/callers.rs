@@ -134,6 +134,7 @@ impl Trial {
             offset: 0,
             len: 4096,
             ticket: found.chunks[0].servers[0].ticket.clone(),
+            further: Vec::new(),
         }
     }
 

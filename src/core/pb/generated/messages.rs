@@ -3629,6 +3629,9 @@ pub struct BatchReply {
     /// the batch has got a lease, but the client must not answer early
     #[prost(bool, tag = "11")]
     pub lacks_room: bool,
+    /// other sessions send short batches, which would wait behind long ones
+    #[prost(bool, tag = "12")]
+    pub has_neighbours: bool,
 }
 /// Keeps the session alive like Keepalive, and waits at the leader for up to wait_ms until there is news for the client.
 #[allow(clippy::all)]
@@ -6588,8 +6591,10 @@ pub struct SyncReply {
     pub durable: u64,
 }
 /// The reply's payload is the whole blocks that cover offset to offset + len, up to the replica's length.
+/// The blocks of the further ranges follow, with their CRCs, up to the first range that the replica ends in. Servers
+/// before 0.6.0 ignore these ranges.
 #[allow(clippy::all)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReadRequest {
     #[prost(message, optional, tag = "1")]
     pub replica: ::core::option::Option<ReplicaId>,
@@ -6599,6 +6604,16 @@ pub struct ReadRequest {
     pub len: u64,
     #[prost(bytes = "bytes", tag = "4")]
     pub ticket: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "5")]
+    pub further: ::prost::alloc::vec::Vec<ReadRange>,
+}
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadRange {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(uint64, tag = "2")]
+    pub len: u64,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

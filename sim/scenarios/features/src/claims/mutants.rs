@@ -6,6 +6,8 @@ use mooseng_sim_world::scenario::Planted;
 pub(super) const ALL: &[Planted] = planted! {
     CLONE_OPENS_WHOLE_CHUNK in [claims 40]:
         "the mounts of a clone can read the other files in the chunks of its source";
+    TICKET_OPENS_FURTHER_RANGES in [claims 40]:
+        "a chunkserver checks only the first range of a list against the ticket";
     HALF_CLONED_FILE_COUNTS in [claims 40]:
         "after an interruption the leader takes each file that a clone has for complete";
     VOLUME_RETURNS_WITH_OLDER_TRASH in [volume_removed_in_the_past 2, claims 60]:

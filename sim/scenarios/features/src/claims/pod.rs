@@ -179,13 +179,15 @@ async fn pry(
         // A read may also begin in a lent block, and go on to the chunk's end.
         let end = chunk.committed_len / BLOCK;
         let long = (4..8).filter(|len| *len <= end).map(|len| (end - len, len));
-        for (block, blocks) in (0..4).map(|block| (block, 1)).chain(long) {
-            let read = pb::ReadRequest {
-                replica,
-                offset: block * BLOCK,
-                len: blocks * BLOCK,
-                ticket: server.ticket.clone(),
-            };
+        let range = |(block, blocks)| pb::ReadRange { offset: block * BLOCK, len: blocks * BLOCK };
+        let single = Vec::from_iter((0..4).map(|block| (block, 1)).chain(long).map(range));
+        // A list may begin with a lent block too.
+        let lists =
+            single[..4].iter().flat_map(|first| single.iter().map(|it| (*first, vec![*it])));
+        for (first, further) in single.iter().map(|it| (*it, Vec::new())).chain(lists) {
+            let pb::ReadRange { offset, len } = first;
+            let ticket = server.ticket.clone();
+            let read = pb::ReadRequest { replica, offset, len, ticket, further };
             match pool.call::<calls::Read>(&server.address, &read, Vec::new(), DEADLINE).await {
                 Ok((_, bytes)) if bytes.ends_with(&[SECRET; BLOCK as usize]) => violation(
                     Oracle::AccessControl,

@@ -230,7 +230,13 @@ impl Intruder {
                 shard: replica.shard,
                 data_shards: 1,
             });
-            let read = pb::ReadRequest { replica, offset: 0, len: 4096, ticket: server.ticket };
+            let read = pb::ReadRequest {
+                replica,
+                offset: 0,
+                len: 4096,
+                ticket: server.ticket,
+                further: Vec::new(),
+            };
             let ticket = Ticket { needs, address: server.address, read };
             self.stage
                 .loot
