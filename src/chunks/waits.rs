@@ -8,7 +8,7 @@ use futures_util::{FutureExt, StreamExt};
 use mooseng_core::ids::ServerId;
 use mooseng_core::seam::{self, Mono, Mutex};
 use mooseng_core::{guard, pb};
-use mooseng_wire::{Direction, FIRST_PIECE_BYTES, Pool};
+use mooseng_wire::{Direction, FIRST_PIECE_BYTES, Pool, SLOW_PIECE_BYTES};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -136,6 +136,8 @@ pub const AVOIDED_FOR: Duration = Duration::from_secs(30);
 /// a row were late.
 const REPEATED_CALLS: u64 = 5;
 const LATE_IN_ROW: u64 = 3;
+/// A server has a slow port if its link is much slower than the others in so many appends in a row.
+const NARROW_IN_ROW: u32 = 2;
 
 /// The calls in a row to one server that were late.
 #[derive(Debug, Default)]
@@ -151,6 +153,8 @@ pub struct Waits {
     /// Since the last report, by server and by whether the calls sync.
     findings: Mutex<BTreeMap<(u64, bool), pb::ServerWait>>,
     rows: Mutex<BTreeMap<u64, Row>>,
+    /// For each server, the appends in a row in which its link was much slower than the others.
+    narrow: Mutex<BTreeMap<ServerId, u32>>,
 }
 
 impl Waits {
@@ -185,6 +189,33 @@ impl Waits {
             done = work => Ok(done),
             nth = patience.stopped(pool, sites) => Err(self.leave(&sites[nth])),
         }
+    }
+
+    /// Must be called after an append. Returns a server that the writer should avoid for its slow port.
+    ///
+    /// Appends shrink until they suit the slowest link, so such a server holds no single call up for
+    /// long. But if the other servers have got the same bytes quickly, this machine's own link is not the
+    /// narrow one.
+    pub fn slow_port(&self, pool: &Pool, sites: &[Site], patience: &Patience) -> Option<ServerId> {
+        let speed = |site: &Site| pool.latest_speed(&site.address, Direction::Out);
+        let (nth, slowest) = sites.iter().enumerate().min_by_key(|(_, site)| speed(site))?;
+        let fast = SLOW_PIECE_BYTES.max(speed(slowest) * HOLDS_UP_FACTOR as usize);
+        let others = || sites.iter().filter(|site| site.server != slowest.server);
+        let is_narrow = pool.is_crowded(&slowest.address)
+            && others().map(speed).min().is_some_and(|speed| speed >= fast)
+            && patience.0.lock().get(nth).is_some_and(Option::is_some);
+
+        let mut narrow = self.narrow.lock();
+        others().for_each(|site| _ = narrow.remove(&site.server));
+        let in_row = narrow.remove(&slowest.server).unwrap_or(0) + 1;
+        if !guard!(SLOW_PORT_TAKEN_FOR_OWN, is_narrow) {
+            return None;
+        }
+        if in_row < NARROW_IN_ROW {
+            narrow.insert(slowest.server, in_row);
+            return None;
+        }
+        Some(self.leave(slowest))
     }
 
     fn leave(&self, site: &Site) -> ServerId {

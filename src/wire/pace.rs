@@ -56,6 +56,8 @@ struct State {
     round_trip: Duration,
     /// The piece for each [`Direction`], bytes.
     pieces: [usize; 2],
+    /// The piece that would have suited the last long call in each direction, bytes.
+    latest: [usize; 2],
     /// Until then the link counts as crowded.
     crowded_until: Mono,
 }
@@ -66,6 +68,7 @@ impl Pace {
         let state = State {
             round_trip: Duration::MAX,
             pieces: [FIRST_PIECE_BYTES; 2],
+            latest: [FIRST_PIECE_BYTES; 2],
             crowded_until: Mono(0),
         };
         Pace { state: Mutex::new(state), clock }
@@ -83,6 +86,12 @@ impl Pace {
         let wanted = PIECE_TIME.max(state.round_trip.saturating_mul(PIECE_ROUND_TRIPS));
         (state.pieces[direction as usize] as u128 * PIECE_TIME.as_micros() / wanted.as_micros())
             as usize
+    }
+
+    /// The link's speed in its last long call, as the piece that would have suited it. Unlike
+    /// [`Pace::piece`] it follows each call at once.
+    pub fn latest_speed(&self, direction: Direction) -> usize {
+        self.state.lock().latest[direction as usize]
     }
 
     /// Whether calls have lately spent much of a piece's time on the link.
@@ -118,6 +127,7 @@ impl Pace {
         let wanted = PIECE_TIME.max(state.round_trip * PIECE_ROUND_TRIPS);
         let fits = bytes as u128 * wanted.as_micros() / occupied.as_micros().max(1);
         let fits = fits.min(FRAME_PAYLOAD_BYTES_MAX as u128) as usize;
+        state.latest[direction as usize] = fits;
         let piece = &mut state.pieces[direction as usize];
         *piece = if occupied > wanted {
             fits.clamp(*piece / SHRINKAGE_MAX, *piece).max(PIECE_BYTES_MIN)

@@ -223,6 +223,11 @@ impl Pool {
         self.of_link(address, |pace| pace.room(direction)).unwrap_or(0)
     }
 
+    /// The link's speed in its last long call, in the unit of [`Pool::piece`]; 0 for an unknown link.
+    pub fn latest_speed(&self, address: &str, direction: Direction) -> usize {
+        self.of_link(address, |pace| pace.latest_speed(direction)).unwrap_or(0)
+    }
+
     /// Whether calls to the peer at `address` have lately waited for the link.
     pub fn is_crowded(&self, address: &str) -> bool {
         self.of_link(address, Pace::is_crowded) == Some(true)

@@ -275,6 +275,7 @@ impl Writers {
                 self.placed_at.store(seam::now().0, Ordering::Relaxed);
                 self.adapt(key, chunk, len);
                 taken.into_iter().for_each(|part| self.acknowledged(part, chunk));
+                self.leave_slow_port(chunk, len);
                 Appended::All
             }
             Err(NotAppended::Full(servers)) => {
@@ -292,6 +293,22 @@ impl Writers {
         };
         self.end_placement(chunk);
         outcome
+    }
+
+    /// Takes new chunks without a server whose slow port an append of `len` bytes has shown. The bytes
+    /// that the server has stay there, so none is sent again.
+    fn leave_slow_port(&self, chunk: &OpenChunk, len: u64) {
+        // A short append says nothing about the speed.
+        if len * 2 < FIRST_PIECE_BYTES as u64 {
+            return;
+        }
+
+        let pool = &self.masters.pool;
+        if let Some(server) = self.counts.waits.slow_port(pool, chunk.sites(), &chunk.patience) {
+            mark!("writer left a slow port");
+            self.avoid([&server], AVOIDED_FOR);
+            self.retire_if(|chunk| chunk.sites().iter().any(|site| site.server == server));
+        }
     }
 
     /// Takes as many of the waiting bytes as one append holds. Returns them, the payload of each
