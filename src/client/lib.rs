@@ -106,6 +106,7 @@ pub struct Client {
     errors: ErrorLog,
     /// The last inode whose open has asked the masters.
     last_loaded: AtomicU64,
+    walk: Mutex<ops::walks::Walk>,
     /// Whether close(2) waits for the commit in any case.
     sync_close: AtomicBool,
     /// Where the client is mounted.
@@ -274,6 +275,7 @@ impl Client {
             rescues: Default::default(),
             errors: ErrorLog::default(),
             last_loaded: AtomicU64::new(0),
+            walk: Mutex::default(),
             sync_close: AtomicBool::new(false),
             dir: OnceLock::new(),
             small_objects: Arc::new(tokio::sync::Semaphore::new(SMALL_OBJECTS_MAX)),

@@ -166,6 +166,7 @@ pub(crate) struct Shared {
     outage: Mutex<node::survey::Outage>,
     power_on: Mutex<PowerOn>,
     latencies: Latencies,
+    neighbours: Mutex<mounts::fairness::Neighbours>,
     backups: admin::Backups,
     taking: jobs::snapshots::Taking,
     /// Held while the leader waits for mounts to flush, because a session knows one flush at a time.
@@ -326,6 +327,7 @@ impl Shared {
             outage: Default::default(),
             power_on: Mutex::default(),
             latencies: Latencies::default(),
+            neighbours: Mutex::default(),
             backups: Default::default(),
             taking: Default::default(),
             flushing: Default::default(),

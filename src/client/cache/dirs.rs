@@ -136,6 +136,13 @@ impl Dir {
         self.entries.get(name)?.map(|entry| entry.target)
     }
 
+    /// The cached names that lead to other inodes than directories.
+    pub fn files(&self) -> impl Iterator<Item = (&Bytes, InodeId)> {
+        let targets =
+            self.entries.iter().filter_map(|(name, it)| Some((name, it.as_ref()?.target)));
+        targets.filter(|(_, it)| it.kind != FileKind::Directory).map(|(name, it)| (name, it.inode))
+    }
+
     /// Cached names, including absent ones.
     pub fn len(&self) -> usize {
         let packed = self.packed.as_ref().map_or(0, |it| it.len());

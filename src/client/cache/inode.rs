@@ -32,10 +32,12 @@ pub struct InodeState {
     pub xattrs: Option<Box<Xattrs>>,
     /// The names that this mount has made in this directory since it last listed it.
     pub unlisted: Option<Box<Unlisted>>,
-    /// The name under which this mount has last made, renamed or written the inode. A rescue needs
-    /// it, because the masters cannot tell the name of an inode.
+    /// The directory in which this mount has last found or made the inode; 0 if that is not known.
+    pub found_in: InodeId,
+    /// The name under which this mount has last made, renamed, written or leased the inode. A rescue
+    /// needs it, because the masters cannot tell the name of an inode.
     pub name: Option<Box<super::unsaved::Name>>,
-    /// [`Cache::syncs`](super::Cache::syncs) when this process made the inode, if it has.
+    /// [`Syncs::count`](super::syncs::Syncs::count) when this process made the inode, if it has.
     pub syncs_at_birth: Option<u32>,
 
     /// Operations that this cached state does not have, or has before the masters.

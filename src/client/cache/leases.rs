@@ -273,6 +273,16 @@ impl Leases {
         asks
     }
 
+    /// Whether the client need not back off from the inode's lease. Records a request if so.
+    pub fn may_request(&self, inode: InodeId, now: Mono) -> bool {
+        self.wants(inode, true, now)
+    }
+
+    /// Whether the client has lately requested the inode's lease, or has had to give it back.
+    pub fn backs_off(&self, inode: InodeId, now: Mono) -> bool {
+        self.backoff.lock().dirs.get(&inode).is_some_and(|history| now < history.not_before)
+    }
+
     /// Backs off from requesting the directory's lease, because another mount wants or holds it.
     pub fn yields(&self, dir: InodeId, now: Mono) {
         let mut backoff = self.backoff.lock();
@@ -453,6 +463,29 @@ mod tests {
         assert!(!is_held(5) && is_held(6));
         cache.released(&[5, 6]);
         assert!(is_held(6), "the masters have taken back only what the client has given back");
+    }
+
+    #[test]
+    fn an_old_file_is_in_a_held_directory_only_under_its_one_current_name() {
+        let (cache, leases) = mount();
+        let hold = |attr: &Attr| {
+            cache.held(&op::Op::Hold(pb::HoldOp { inode: attr.inode }), attr, (false, 0), &leases);
+        };
+        let lease_as = |inode, nlink, found_as: &[u8], remembered: &'static str| {
+            let file = Attr { kind: FileKind::Regular.into(), nlink, ..dir(inode) };
+            let basis = Basis::timed(seam::now());
+            cache.looked_up(DIR, found_as, Some(&dir(DIR.get())), Some(&file), basis);
+            let cached = cache.table.get_or_new(InodeId(inode));
+            cached.lock().name = Some((DIR, remembered.into()).into());
+            hold(&file);
+            cached.lock().is_only_in(DIR, seam::now())
+        };
+
+        assert!(!lease_as(10, 1, b"a", "a"), "other mounts can still change the directory");
+        hold(&dir(DIR.get()));
+        assert!(lease_as(11, 1, b"b", "b"));
+        assert!(!lease_as(12, 2, b"c", "c"), "its other name may be anywhere");
+        assert!(!lease_as(13, 1, b"d", "b"), "the remembered name leads to another file");
     }
 
     #[test]

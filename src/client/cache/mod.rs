@@ -19,6 +19,7 @@ pub mod parts;
 pub mod pending;
 pub mod prefetch;
 pub mod shares;
+pub mod syncs;
 pub mod timed;
 pub mod truncated_tail;
 pub mod uncommitted;
@@ -43,7 +44,7 @@ use mooseng_core::{fault, guard, mark, shrunk};
 use pending::LeaseRequests;
 use shares::Shares;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use timed::Timed;
 use validity::Fact;
 
@@ -72,8 +73,8 @@ pub struct Cache {
     pub losses: Losses,
     /// The content of files that could not be stored, until it is rescued.
     pub unsaved: unsaved::Unsaved,
-    /// Counts the fsyncs of programs, and a takeover, before which there may have been some.
-    syncs: AtomicU32,
+    /// The fsyncs of programs.
+    pub syncs: syncs::Syncs,
     /// Requests for leases of directories.
     pub lease_requests: Mutex<LeaseRequests>,
     /// The inodes whose changes the leader reports.
@@ -99,23 +100,12 @@ impl Cache {
             locks: HeldLocks::default(),
             losses: Losses::default(),
             unsaved: Default::default(),
-            syncs: AtomicU32::new(0),
+            syncs: syncs::Syncs::default(),
             lease_requests: Mutex::default(),
             shares: Shares::default(),
             timed: Timed::default(),
             limits,
         }
-    }
-
-    /// A number that changes with each fsync on this mount, and is 0 only before the first.
-    pub fn syncs(&self) -> u32 {
-        self.syncs.load(Ordering::Relaxed)
-    }
-
-    /// See [`Cache::syncs`].
-    pub fn count_sync(&self) {
-        let next = |count: u32| Some(count.wrapping_add(1).max(1));
-        _ = self.syncs.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
     /// Most entries on one page of a directory. The cache must have room for the inodes of a whole
@@ -215,7 +205,7 @@ impl Cache {
         basis: Basis,
     ) {
         if let Some(attr) = found {
-            self.learn(attr, basis);
+            self.learn(attr, basis).lock().found_in = parent;
         }
         let Some(dir) = dir else { return };
         self.name_found(parent, name, dir, found, basis);
@@ -256,6 +246,7 @@ impl Cache {
             let Some(attr) = &entry.attr else { continue };
             let inode = self.learn(attr, basis);
             let mut state = inode.lock();
+            state.found_in = ino;
             if entry.no_xattrs && state.attr.is_some_and(|known| known.change == attr.change) {
                 state.no_xattrs();
             }

@@ -247,6 +247,9 @@ impl Cache {
                     haul.names.push(((InodeId(*parent), name.clone()), cause));
                 }
             }
+            Op::Link(op) => {
+                unsaved.haul.lock().names.push(((InodeId(op.parent), op.name.clone()), cause));
+            }
             Op::Rename(op) => {
                 let ids = Vec::from_iter(inodes.map(|inode| inode.id));
                 let mut haul = unsaved.haul.lock();

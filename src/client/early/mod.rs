@@ -15,7 +15,7 @@
 //! that time as it is. A rename waits for the data in the stream, but the program does not.
 //!
 //! In all other cases the operation waits for the masters, which is always safe. So do operations
-//! that fail, changes of a file's size, new links, exchanges of names, and moves of directories
+//! that fail, changes of a file's size, exchanges of names, and moves of directories
 //! into other directories (two such moves could form a cycle).
 //!
 //! **Lock order:** [`Early::naming`], then directories, then the inodes in them, then the state of
@@ -23,7 +23,7 @@
 
 mod attributes;
 mod content;
-
+mod links;
 mod names;
 mod rename;
 

@@ -154,7 +154,7 @@ impl Early {
         state.answered_early(place, true, when.now);
         state.ahead.made = place;
         state.name = Some(own_name.into());
-        state.syncs_at_birth = Some(self.cache.syncs());
+        state.syncs_at_birth = Some(self.cache.syncs.count());
         drop(state);
         self.session.leases.add(inode.clone());
         Some((inode, attr))

@@ -173,7 +173,7 @@ impl Early {
         let is_dir = source.kind == FileKind::Directory;
         // The program will rely on an fsync of the directory next. It may open the directory only
         // after a loss, when no descriptor is left that owes the report (invariant G8).
-        let syncs = self.cache.syncs();
+        let syncs = self.cache.syncs.count();
         let is_synced =
             moved_state.as_ref().map_or(syncs > 0, |it| it.may_be_synced(is_dir, syncs));
         if guard!(SYNCED_FILE_RENAMED_EARLY, is_synced) {

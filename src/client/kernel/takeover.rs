@@ -216,7 +216,7 @@ impl Frontend {
     pub fn follow_crashes(&self, crashes: u32) {
         let client = &self.client;
         if crashes > 0 {
-            client.cache.count_sync();
+            client.cache.syncs.add_unknown();
         }
         let last = u64::from(crashes).wrapping_mul(HANDLES_MAX);
         let lost = Handover { last_file: last, last_lost_file: last, ..Handover::default() };

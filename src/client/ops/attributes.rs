@@ -110,8 +110,15 @@ impl Client {
         if self.moves_quota(&inode, &set) {
             // The file's descriptors report an error.
             let _ = self.writeback.commit_all(&inode).await;
-        } else if let Some(attr) = self.early.setattr(&inode, &set) {
-            return Ok(attr);
+        } else {
+            let answered = self.early.setattr(&inode, &set);
+            // Another mount can change a file with several names, even while this one holds it.
+            if inode.lock().attr.is_some_and(|attr| attr.nlink == 1) {
+                self.walk_past(&inode, answered.is_none());
+            }
+            if let Some(attr) = answered {
+                return Ok(attr);
+            }
         }
         // A commit sets mtime, so data written before must be committed before the requested mtime
         // is set.

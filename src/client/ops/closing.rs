@@ -106,6 +106,7 @@ impl Client {
         self.cache.dirty.remove(inode);
         self.cache.closed_extents.closed(inode);
         self.unpin(inode, unlinked);
+        self.give_back_if_handed_over(inode);
     }
 
     /// Drops the dirty bytes of a file that has no name and is not open here any more.

@@ -30,5 +30,6 @@ mod snapshots;
 pub mod successors;
 pub mod syncing;
 mod takeover;
+pub(crate) mod walks;
 pub mod write;
 pub mod xattrs;

@@ -190,7 +190,7 @@ impl Client {
         }
         let handle = self.handles.open_new(inode.clone(), new.flags, seam::now());
         let mut state = inode.lock();
-        state.syncs_at_birth = Some(self.cache.syncs());
+        state.syncs_at_birth = Some(self.cache.syncs.count());
         Ok((state.view().unwrap_or(attr), handle))
     }
 
@@ -268,6 +268,12 @@ impl Client {
         let session = self.session.unapplied();
         if let Some(inode) = self.cache.table.get(ino) {
             self.writeback.commit_to_name(&inode).await?;
+
+            let answered = self.early.link(&inode, &op, session);
+            self.walk_past(&inode, answered.is_none());
+            if let Some(attr) = answered {
+                return Ok(attr);
+            }
         }
 
         let (pin_victim, removal) =

@@ -38,6 +38,8 @@ const IDLE_KEPT: Duration = Duration::from_secs(20);
 const CROWDED_CLOSED_KEPT: Duration = Duration::from_secs(1);
 /// Like `CROWDED_CLOSED_KEPT`, but for open files and for directories.
 const CROWDED_KEPT: Duration = Duration::from_secs(5);
+/// A closed file whose commit takes longer stays held until it is recalled or idle.
+const COMMITTED_WITHIN: Duration = Duration::from_secs(1);
 
 /// Gives back recalled inodes until the client is closed.
 pub(crate) async fn run(client: Weak<Client>) {
@@ -124,6 +126,35 @@ impl Client {
             mark!("file given back with its rename");
             self.queue_release(&[inode.id.get()]);
         }
+    }
+
+    /// Must be called when a file is closed. Gives a new file in a busy directory back as soon as it
+    /// is committed. Another mount will most likely read or remove it, and so needs no recall.
+    pub(super) fn give_back_if_handed_over(&self, inode: &Arc<Inode>) {
+        let now = seam::now();
+        let parent = {
+            let state = inode.lock();
+            state.is_held_since_made(now).then_some(state.found_in)
+        };
+        let dir = parent.and_then(|id| self.cache.table.peek(id));
+        let is_busy = dir.is_some_and(|dir| dir.lock().is_busy_dir(now));
+        let me = self.me.upgrade().filter(|_| guard!(BUSY_DIR_RECALLS_EACH_FILE, is_busy));
+        let Some(me) = me else { return };
+
+        let inode = inode.clone();
+        self.runtime.spawn(async move {
+            let committed = inode.wait_until(|state| (!state.is_dirty()).then_some(()));
+            let is_committed = tokio::time::timeout(COMMITTED_WITHIN, committed).await.is_ok();
+            let is_unused = {
+                let mut state = inode.lock();
+                state.last_use().is_some() && !state.file().opens.any()
+            };
+            if is_committed && is_unused && me.leave_if_clean(&inode, seam::now()) {
+                mark!("file of a busy directory given back");
+                me.queue_release(&[inode.id.get()]);
+                me.session.go_on();
+            }
+        });
     }
 
     /// If the inode has no uncommitted bytes, and no locks that a close is about to end, makes it

@@ -129,7 +129,7 @@ impl Client {
 
     /// [`Client::fsync_dir`] that also reports the losses since `dir` was opened, once each.
     pub async fn fsync_open_dir(&self, ino: InodeId, dir: &OpenDir) -> Result<(), Errno> {
-        self.cache.count_sync();
+        self.cache.syncs.add(ino);
         let answered = self.session.barrier().await;
         let applied = self.session.early_applied().await;
         let is_lost = self.cache.losses.report(ino, &mut dir.owes_since.lock());

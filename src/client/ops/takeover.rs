@@ -102,7 +102,7 @@ impl Client {
 
     /// The reverse of [`Client::hand_over`]. The open directories must have been taken over.
     pub(crate) fn take_over(self: &Arc<Client>, from: &Handover) {
-        self.cache.count_sync();
+        self.cache.syncs.add_unknown();
         let now = seam::now();
         let seen = from.seen.unwrap_or_default();
         self.session.take_over(from);

@@ -354,7 +354,7 @@ impl Client {
     pub(super) async fn store(&self, open: &OpenFile, by: Reporter) -> Result<(), Errno> {
         if by == Reporter::SyncOrWrite {
             open.inode.lock().file().is_synced = true;
-            self.cache.count_sync();
+            self.cache.syncs.add(open.inode.id);
         }
         let committed = self.commit_through(open, by).await;
         let applied = self.session.early_applied().await;

@@ -1,5 +1,6 @@
 //! Decides which leases the client requests together with its operations.
 
+use super::queue::{Queued, Stream};
 use super::{Operation, Session};
 use crate::cache::inode::Inode;
 use crate::cache::leases::Leases;
@@ -52,6 +53,30 @@ impl Session {
         if inode.lock().is_own() && self.cache.shares.are_granted() {
             self.request_lease(self.writing(), inode, || false);
         }
+    }
+
+    /// Requests the leases of files with the next batch, after that of their directory if it is given.
+    pub fn request_leases(self: &Arc<Session>, dir: Option<InodeId>, files: &[InodeId]) {
+        let at_ns = self.masters.clock.now_ns();
+        let mut state = self.state.lock();
+        if state.closed {
+            return;
+        }
+
+        dir.inspect(|dir| self.queue_dir_lease(&mut state, *dir, at_ns));
+        for file in files {
+            let hold = op::Op::Hold(pb::HoldOp { inode: file.get() });
+            let hold = Operation::of(state.writing(), hold);
+            state.push(Queued::new(hold, None, at_ns));
+        }
+    }
+
+    pub(super) fn queue_dir_lease(&self, state: &mut Stream, dir: InodeId, at_ns: i64) {
+        let hold = op::Op::Hold(pb::HoldOp { inode: dir.get() });
+        // This counts the request, and locks no inode.
+        let changes = self.cache.begun(&hold);
+        let hold = Operation::of(state.writing(), hold);
+        state.push(Queued { changes, ..Queued::new(hold, None, at_ns) });
     }
 
     /// Requests the lease of a file if this mount keeps using it, or if it is wanted `at_once`.

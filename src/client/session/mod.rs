@@ -12,6 +12,7 @@
 
 pub mod batching;
 pub mod doubt;
+mod fairness;
 mod leasing;
 pub mod local_locks;
 mod lost;
@@ -301,17 +302,14 @@ impl Session {
             self.cache.ended(&entry.changes);
             return Err(lost);
         }
+        state.fairness.submitted(entry.actor.user, false, entry.asked);
         match (rename, follows) {
             (Some(rename), _) => state.push_data(rename, entry),
             (None, Some(place)) => state.push_behind(place, entry),
             (None, None) => _ = state.push(entry),
         }
-        for inode in wanted.into_iter().flatten() {
-            let hold = op::Op::Hold(pb::HoldOp { inode: inode.get() });
-            // This counts the request, and locks no inode.
-            let changes = self.cache.begun(&hold);
-            let hold = Operation::of(state.writing(), hold);
-            state.push(Queued { changes, ..Queued::new(hold, None, at_ns) });
+        for dir in wanted.into_iter().flatten() {
+            self.queue_dir_lease(&mut state, dir, at_ns);
         }
         state.urgent = true;
         if !patient || self.fills_batch(&state) {
@@ -376,6 +374,7 @@ impl Session {
         if !state.takes_early(lease.session, self.waiting_max) {
             return None;
         }
+        state.fairness.submitted(entry.actor.user, true, entry.asked);
         let place = state.push(entry);
         state.last_early = place;
         state.early += 1;
@@ -589,6 +588,7 @@ impl Session {
         if let Ok(reply) = &sent {
             self.masters.clock.heard(reply.time_ns, asked);
             self.masters.nearest.heard(batch.request.session, reply.term, reply.index);
+            self.state.lock().fairness.answered(reply, asked, seam::now());
         }
         match sent {
             Ok(reply) if reply.errno == 0 && reply.results.len() == batch.entries.len() => {

@@ -1,5 +1,6 @@
 //! The operations of a session that wait to be sent, in their order, and the inode ids for creates.
 
+use super::fairness::Fairness;
 use super::{Current, Lost};
 use crate::cache::pending::{Changes, WaitingRename};
 use crate::masters::meter::Actor;
@@ -186,6 +187,7 @@ pub struct Stream {
     pub locks_set: u64,
     /// Place of the latest unlock that follows an operation whose outcome is unknown.
     pub locks_forsaken: u64,
+    pub fairness: Fairness,
 }
 
 impl Stream {
@@ -343,7 +345,9 @@ impl Stream {
     /// operations that may wait.
     pub fn takes_early(&self, session: NthSession, most: usize) -> bool {
         let is_current = !self.ended && self.current.nth == session && self.losing.is_none();
-        !self.closed && is_current && self.blind == 0 && self.queue.len() < most
+        let queued = self.queue.len();
+        let has_room = queued < most && self.fairness.allows_early(queued, seam::now());
+        !self.closed && is_current && self.blind == 0 && has_room
     }
 
     /// The session, if the masters have not yet applied everything that was answered early in it.

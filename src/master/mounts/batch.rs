@@ -37,6 +37,7 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
     let wanted = directory_readers::wanted(&batch.ops);
     let locks = lock_waits::wanted(&batch.ops);
     let began = mooseng_core::seam::now();
+    shared.neighbours.lock().add(session, batch.ops.len(), began);
     let (term, index, outcome) =
         shared.propose(pb::proposal::Kind::Batch(batch)).await.map_err(refusal)?;
     shared.latencies.batches.ended(began);
@@ -61,6 +62,7 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
         space::set_reader(shared, session, false);
         reply.lacks_room = !space::has_space(shared, session)?;
     }
+    reply.has_neighbours = shared.neighbours.lock().any_beside(session, began);
     reply.unseen = directory_readers::unknown_to_others(shared, session, wanted);
     lock_waits::note(shared, &locks, &reply.results);
     let held = reply.results.iter().map(|result| result.held).filter(|inode| *inode != 0);

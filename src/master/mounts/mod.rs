@@ -4,6 +4,7 @@ pub(super) mod batch;
 pub(super) mod busiest;
 pub(super) mod departures;
 pub(super) mod directory_readers;
+pub(super) mod fairness;
 pub(super) mod flushes;
 pub(super) mod loads;
 pub(super) mod lock_waits;

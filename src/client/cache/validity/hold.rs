@@ -3,8 +3,10 @@
 
 use super::{Fact, Valid};
 use crate::cache::Cache;
+use crate::cache::dirs::Dir;
 use crate::cache::inode::InodeState;
 use crate::cache::leases::{Lease, Leases};
+use crate::cache::unsaved::Name;
 use mooseng_core::ids::{InodeId, NthSession};
 use mooseng_core::pb::{Attr, FileKind, op};
 use mooseng_core::seam::{self, Mono};
@@ -74,6 +76,15 @@ impl InodeState {
     pub fn is_only_in(&self, held_dir: InodeId, now: Mono) -> bool {
         let there = self.validity.hold.as_ref().is_some_and(|hold| hold.held_dir == Some(held_dir));
         there && self.is_held(now) && self.attr.is_some_and(|attr| attr.nlink == 1)
+    }
+
+    /// Whether this name of the directory leads to the file, and only this mount can change that.
+    pub fn keeps_name(&self, name: &[u8], file: InodeId) -> bool {
+        let is_current = |names: &&Dir| self.attr.is_some_and(|attr| names.is_of(attr.change));
+        let names = self.dir.as_deref().filter(is_current);
+        self.is_alone()
+            && self.ahead.unknown == 0
+            && names.and_then(|it| it.hint(name)) == Some(file)
     }
 
     /// The lease under which an operation that changes this inode may be answered early; `None` if
@@ -232,15 +243,18 @@ impl Cache {
         let id = InodeId(attr.inode);
         let lease = leases.current();
         let now = seam::now();
-        let parent = match op {
-            op::Op::Create(op) if attr.kind() != FileKind::Directory => {
-                self.table.get(InodeId(op.parent))
-            }
+        let inode = self.table.get_or_new(id);
+        let old_name = match op {
+            op::Op::Hold(_) if attr.nlink == 1 => inode.lock().name.clone(),
             _ => None,
+        };
+        let parent = match op {
+            _ if attr.kind() == FileKind::Directory => None,
+            op::Op::Create(op) => self.table.get(InodeId(op.parent)),
+            _ => old_name.as_ref().and_then(|name| self.table.get(name.0)),
         };
         // While the directory is locked, the client does not begin to give it back.
         let dir = parent.as_ref().map(|parent| parent.lock());
-        let inode = self.table.get_or_new(id);
         let mut state = inode.lock();
         if state.validity.hold.as_ref().is_some_and(|hold| hold.lease.session == lease.session) {
             return;
@@ -250,6 +264,9 @@ impl Cache {
             names.observe(attr.change, self.valid_after_lease(now));
         }
         let born = matches!(op, op::Op::Create(_));
+        if let op::Op::Create(op) = op {
+            state.found_in = InodeId(op.parent);
+        }
         state.begin_hold(&lease, born, now);
         if !born && state.ahead.early > 0 {
             // A file may be renamed early without a lease. Then the cache has not taken these
@@ -262,8 +279,14 @@ impl Cache {
         }
 
         let is_own = state.is_own();
-        let in_held_dir =
-            dir.as_deref().is_some_and(InodeState::is_alone) && state.ahead.unknown == 0;
+        // The directory's lease is older than the file's, so no other mount has moved the file since
+        // the masters counted its links.
+        let has_name = |dir: &InodeState| {
+            let is_there = |name: &Name| dir.keeps_name(&name.1, id) && state.ahead.early == 0;
+            old_name.as_deref().is_none_or(is_there)
+        };
+        let in_held_dir = dir.as_deref().is_some_and(|dir| dir.is_alone() && has_name(dir))
+            && state.ahead.unknown == 0;
         if let Some(hold) = &mut state.validity.hold {
             hold.held_dir = parent.as_ref().filter(|_| in_held_dir).map(|parent| parent.id);
             hold.closes_early |= is_own && self.shares.are_granted();
