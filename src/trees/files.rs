@@ -9,6 +9,11 @@ use mooseng_core::seam::paths::{OpenFile, Purpose, system};
 use std::io;
 use std::path::Path;
 
+/// Each call that copies waits for a commit. So after this many fragments of a sparse file, a call
+/// takes all fragments within a span.
+const SINGLE_FRAGMENTS_MAX: usize = 16;
+const SPAN_BYTES: u64 = 64 << 20;
+
 pub(super) fn open(path: &Path) -> io::Result<Box<dyn OpenFile>> {
     system().open(path, Purpose::Read)
 }
@@ -48,10 +53,18 @@ fn content(from: &dyn OpenFile, to: Box<dyn OpenFile>) -> io::Result<u64> {
     let size = found.size;
     let mut at = 0;
     let mut bytes = 0;
+    let mut fragments = 0;
     // Each search is a request to the mount. A clone keeps holes anyway, and a copy fills only
     // those below a block.
     let is_dense = found.blocks * 512 >= size;
     while at < size {
+        fragments += 1;
+        if fragments == SINGLE_FRAGMENTS_MAX && !is_dense {
+            let before = to.stat()?.blocks;
+            at = clone_spans(from, &*to, at)?;
+            bytes += to.stat()?.blocks.saturating_sub(before) * 512;
+        }
+
         let Some(start) = (if is_dense { Some(at) } else { from.next_data(at)? }) else { break };
         let end = if is_dense { size } else { from.next_hole(start)? };
         match from.copy_to(start, &*to, start, end.saturating_sub(start).min(1 << 30))? {
@@ -63,6 +76,34 @@ fn content(from: &dyn OpenFile, to: Box<dyn OpenFile>) -> io::Result<u64> {
         to.set_len(size)?;
     }
     if guard!(COPY_IGNORES_CLOSE, true) { to.close().map(|()| bytes) } else { Ok(bytes) }
+}
+
+/// Clones many fragments with each call, from `at` on. Returns the offset from which the caller must
+/// go on fragment by fragment.
+///
+/// If the mount cannot clone the first byte of a range, the kernel copies the range, and fills its
+/// holes. So each span begins in a hole, and the clone ends before bytes that need a copy.
+fn clone_spans(from: &dyn OpenFile, to: &dyn OpenFile, mut at: u64) -> io::Result<u64> {
+    while let Some(data) = from.next_data(at)? {
+        if data == at {
+            let done =
+                from.copy_to(at, to, at, from.next_hole(at)?.saturating_sub(at).min(SPAN_BYTES))?;
+            at += done;
+            if done == 0 {
+                break;
+            }
+            continue;
+        }
+
+        let done = from.copy_to(data - 1, to, data - 1, SPAN_BYTES)?;
+        at = data - 1 + done;
+        let has_filled_holes =
+            || Ok::<_, io::Error>(from.next_hole(data)? < at.min(to.next_hole(data)?));
+        if done <= 1 || has_filled_holes()? {
+            break;
+        }
+    }
+    Ok(at)
 }
 
 /// Removes a name with all below it, but nothing of another mount.

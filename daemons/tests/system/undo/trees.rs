@@ -99,3 +99,16 @@ fn a_deleted_snapshot_gives_no_short_listing() {
         assert!(!listed.as_ref().is_ok_and(|count| *count != names), "{listed:?} of {names}");
     }
 }
+
+#[test]
+fn a_clone_of_many_fragments_has_the_same_bytes_and_holes() {
+    let desk = Desk::new("undo-fragments");
+    let offsets = "[*range(5, 40_000_000, 20_000), 2**40]";
+    desk.run(&format!(
+        "python3 -c 'import os; f = os.open(\"f\", os.O_CREAT | os.O_WRONLY); \
+         [os.pwrite(f, os.urandom(5000), at) for at in {offsets}]; os.ftruncate(f, 2**41)'"
+    ));
+
+    desk.run("mooseng clone f g; cmp -n 50000000 f g; cmp -i 1099511627776 -n 9000 f g");
+    assert_eq!(desk.run("stat -c '%s %b' g"), desk.run("stat -c '%s %b' f"));
+}
