@@ -3,6 +3,7 @@
 //! gigabytes; `benches/scale.py` runs them.
 
 mod busy_directory;
+mod costs;
 mod data_sets;
 mod election;
 mod many_servers;
@@ -12,6 +13,7 @@ mod shortcuts;
 mod stock;
 mod streams;
 mod tables;
+mod tree_walks;
 mod upkeep;
 
 use crate::upkeep::status;
@@ -41,6 +43,8 @@ pub static SUBJECT: Subject = Subject {
         election::SCALED,
         shortcuts::SCENARIO,
         busy_directory::SCENARIO,
+        costs::SCENARIO,
+        tree_walks::SCENARIO,
         data_sets::SCENARIO,
         short_readers::SCENARIO,
         tables::COLD,
