@@ -101,8 +101,11 @@ impl Masters {
     /// Whether the client may answer the operation early: the mount's options allow that, and the
     /// export certainly allows the operation.
     pub fn is_certain(&self, op: &Op) -> bool {
-        !self.answers_late.load(Relaxed)
-            && !matches!(self.user(), Some(User::Mapped(_)))
-            && self.grant().vet(op, false).is_ok()
+        self.may_answer_early() && self.grant().vet(op, false).is_ok()
+    }
+
+    /// Whether the mount's options and its export allow any early answer.
+    pub fn may_answer_early(&self) -> bool {
+        !self.answers_late.load(Relaxed) && !matches!(self.user(), Some(User::Mapped(_)))
     }
 }

@@ -61,7 +61,8 @@ impl Client {
         };
 
         let leases = &self.session.leases;
-        let is_wanted = waits && credit > 0 && leases.may_grow() && !leases.is_crowded();
+        let has_room = credit > 0 && leases.may_grow() && !leases.is_crowded();
+        let is_wanted = waits && has_room && self.masters.may_answer_early();
         if guard!(OLD_FILES_CHANGE_ONE_BY_ONE, is_wanted) && !leases.backs_off(inode.id, now) {
             let requested = self.lease_next_files(inode, credit, now);
             let mut walk = self.walk.lock();
