@@ -16,7 +16,7 @@ use super::requests::Request as Kind;
 use crate::masters::caller::Caller;
 use crate::{Actor, Attempt, Handle, Way};
 use bytes::Bytes;
-use fresh_paths::FreshPaths;
+use fresh_paths::{FreshPaths, Walk};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::FileKind;
@@ -52,6 +52,8 @@ pub struct Call {
     pub(super) attempt: Attempt,
     /// The kernel has just looked up each name of the path, whichever attempt this is.
     pub(super) has_fresh_path: bool,
+    /// The last of these lookups has found the request's inode.
+    pub(super) has_fresh_name: bool,
 }
 
 impl Call {
@@ -74,20 +76,22 @@ impl Frontend {
         // The kernel names root for its own requests. Only `begin_write` can tell whether a write is one.
         let is_unknown = matches!(kind, Kind::Release | Kind::Releasedir | Kind::Write);
         let actor = if is_unknown { Actor::default() } else { self.count_for(caller) };
-        let has_fresh_path = self.has_fresh_path(caller.thread, kind, ino);
-        Call { caller, actor, kind, ino, handle: None, attempt, has_fresh_path }
+        let walk = self.second_walk(caller.thread, kind, ino);
+        let has_fresh_name = walk.as_ref().is_some_and(|walk| walk.found == Some(ino));
+        let has_fresh_path = walk.is_some_and(|Walk { passed, .. }| {
+            let is_passed = |(dir, _)| passed.contains(&dir);
+            passed.contains(&ino) || self.view.latest_name(ino).is_some_and(is_passed)
+        });
+        Call { caller, actor, kind, ino, handle: None, attempt, has_fresh_path, has_fresh_name }
     }
 
-    fn has_fresh_path(&self, thread: u32, kind: Kind, ino: InodeId) -> bool {
+    /// The walk that has led to this request, if it followed an ESTALE during a walk.
+    fn second_walk(&self, thread: u32, kind: Kind, ino: InodeId) -> Option<Walk> {
         let fresh = &self.callers.fresh_paths;
         if precedes_call(kind) {
             fresh.passes(thread, ino);
         }
-        let passed = (!precedes_call(kind) && !may_come_late(kind)).then(|| fresh.end(thread));
-        passed.flatten().is_some_and(|passed| {
-            let is_passed = |(dir, _)| passed.contains(&dir);
-            passed.contains(&ino) || self.view.latest_name(ino).is_some_and(is_passed)
-        })
+        (!precedes_call(kind) && !may_come_late(kind)).then(|| fresh.take(thread))?
     }
 
     /// Counts a request of a program, and returns its actor.
@@ -305,6 +309,13 @@ impl Callers {
         let retry = retries.get(&call.caller.thread)?;
         // A stand-in harms a rename only as a directory in its paths.
         (retry.kind != Kind::Rename || kind == FileKind::Directory).then_some(retry.began)
+    }
+
+    /// Records the inode that the kernel gets for a name.
+    pub(super) fn has_found(&self, call: Call, ino: InodeId) {
+        if call.kind == Kind::Lookup {
+            self.fresh_paths.finds(call.caller.thread, ino);
+        }
     }
 
     /// Whether this lookup repeats a call. Only one lookup of a call does.

@@ -393,7 +393,9 @@ impl Frontend {
                 || !(self.files.opens(call.ino).any() || self.view.is_open_directory(call.ino))
         };
         let is_doubtful = guard!(DROPPED_NAME_STILL_USED, self.revoker.is_doubtful(call.ino));
-        if is_doubtful && call.attempt == Attempt::First && by_path() {
+        // The kernel has repeated the call already, and would pass a second ESTALE to the program.
+        let is_fresh = guard!(FRESH_NAME_STAYS_DOUBTFUL, call.has_fresh_name);
+        if is_doubtful && call.attempt == Attempt::First && !is_fresh && by_path() {
             return Err(self.failed(call, Errno::ESTALE));
         }
         match call.kind {
@@ -423,6 +425,7 @@ impl Frontend {
     pub(super) fn send(&self, call: Call, name: Option<(InodeId, &[u8])>, attr: Attr) -> Cacheable {
         if let Some(name) = name {
             self.names_in(name, &attr);
+            self.callers.has_found(call, InodeId(attr.inode));
         }
         self.view.shows(&attr, self.client.losses());
         let is_uncached =

@@ -17,9 +17,11 @@ use std::sync::atomic::Ordering::Relaxed;
 const PASSED_MAX: usize = 64;
 
 /// The second walk of a thread.
-struct Walk {
+pub(super) struct Walk {
     /// The inodes of its requests.
-    passed: VecDeque<InodeId>,
+    pub passed: VecDeque<InodeId>,
+    /// The inode that its latest lookup has found.
+    pub found: Option<InodeId>,
     /// When its latest request began or ended.
     at: Mono,
 }
@@ -38,7 +40,7 @@ impl FreshPaths {
         if walks.len() >= mooseng_core::shrunk!(ENTRIES_BEFORE_CLEANUP) {
             walks.retain(|_, walk| now().since(walk.at) < SECOND_ATTEMPT_MAX);
         }
-        walks.insert(thread, Walk { passed: VecDeque::new(), at: now() });
+        walks.insert(thread, Walk { passed: VecDeque::new(), found: None, at: now() });
         self.any.store(true, Relaxed);
     }
 
@@ -62,12 +64,17 @@ impl FreshPaths {
         }
     }
 
-    /// Any other request begins. Returns what the thread has just passed in a second walk.
-    pub fn end(&self, thread: u32) -> Option<VecDeque<InodeId>> {
-        self.take(thread).map(|walk| walk.passed)
+    /// A lookup finds this inode.
+    pub fn finds(&self, thread: u32, ino: InodeId) {
+        if self.any.load(Relaxed)
+            && let Some(walk) = self.walks.lock().get_mut(&thread)
+        {
+            walk.found = Some(ino);
+        }
     }
 
-    fn take(&self, thread: u32) -> Option<Walk> {
+    /// Any other request begins. Returns the second walk that the thread has just made.
+    pub fn take(&self, thread: u32) -> Option<Walk> {
         if !self.any.load(Relaxed) {
             return None;
         }

@@ -36,6 +36,7 @@ pub static SUBJECT: Subject = Subject {
         removed_elsewhere::SCENARIO,
         replaced_under_open::SCENARIO,
         replaced_unseen::SCENARIO,
+        replaced_unseen::LINK_REMOVED,
         attribute_age::SCENARIO,
         truncate_under_reader::SCENARIO,
         listed_while_renamed::SCENARIO,

@@ -248,6 +248,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "after a takeover a descriptor writes although its lock was lost";
     RENAME_WINS_TWICE in [racing_programs 4]:
         "a rename succeeds without the mount, because the kernel has found one inode under both names";
+    FRESH_NAME_STAYS_DOUBTFUL in [link_removed_unseen 8]:
+        "an open gets a second ESTALE after another mount has removed another name of its file";
     REPEATED_CALL_GETS_STAND_IN in [replaced_unseen 4]:
         "a call fails on a file that another mount has replaced, if the mount cannot see system calls";
     OLD_KERNEL_KEEPS_FORMER_NAME in [replaced_unseen 4]:

@@ -25,6 +25,20 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
+pub const LINK_REMOVED: Scenario = Scenario {
+    name: "link_removed_unseen",
+    about: "such a mount opens a file whose other name was removed from a directory that it has locked",
+    seeds: 2,
+    run: |seed| {
+        Box::pin(async move {
+            let day = CalmDay::new(seed).shares(true).latency_us(10_000, 20_000).begin().await;
+            let program = day.program(1, open_beside_removed_links);
+            program.ends(Duration::from_secs(500), "the programs do not end").await;
+        })
+    },
+    ..SCENARIO
+};
+
 const ROUNDS: u32 = 24;
 
 async fn run(seed: u64) {
@@ -103,5 +117,45 @@ async fn replace_and_use(renamer: &mut Process, user: &mut Process, round: u32) 
     let again = user.rename(&draft, &name).await;
     if again != Err(Errno::ENOENT) {
         violation(Oracle::Linearizability, format!("a second rename of {draft} gives {again:?}"));
+    }
+}
+
+/// The first attempt of each open may get a stand-in. The second one must succeed, although the mount
+/// still doubts the file.
+async fn open_beside_removed_links(machine: Machine) {
+    let ttl = machine.config.limits.attr_ttl;
+    let removing = Kernel::new(machine.mount().await, ttl, machine.rng("removing"));
+    let using = Kernel::new(machine.mount().await, ttl, machine.rng("using"));
+    using.shows_calls.store(false, Relaxed);
+    let (mut remover, mut user, locker) = (removing.process(), using.process(), using.process());
+    let mut rng = machine.rng("delays");
+
+    for round in 0..ROUNDS * 2 {
+        let dir = format!("d{round}");
+        let [kept, removed, other] =
+            ["in/kept", "removed", "other"].map(|it| format!("{dir}/{it}"));
+        calm(remover.mkdir(&dir).await);
+        calm(remover.mkdir(&format!("{dir}/in")).await);
+        for path in [&removed, &other] {
+            let file = calm(remover.open(path, O_CREAT | O_RDWR).await);
+            calm(remover.close(file).await);
+        }
+        calm(remover.link(&removed, &kept).await);
+        for path in [&format!("{dir}/in"), &removed, &other] {
+            calm(user.stat(path).await);
+        }
+
+        let [lock_after, open_after] = [60, 200].map(|ms| Duration::from_millis(rng.below(ms)));
+        let locks = async {
+            tokio::time::sleep(lock_after).await;
+            calm(locker.unlink(&other).await);
+        };
+        let opens = async {
+            tokio::time::sleep(open_after).await;
+            let file = calm(user.open(&kept, O_RDWR).await);
+            calm(user.close(file).await);
+        };
+        tokio::join!(async { calm(remover.unlink(&removed).await) }, locks, opens);
+        stats::count(stats::OPERATIONS);
     }
 }
