@@ -437,6 +437,7 @@ mod tests {
             handle: None,
             attempt: callers.attempt(7, Kind::Lookup),
             has_fresh_path: false,
+            has_fresh_name: false,
         };
         callers.for_lookup(call, name).attempt
     }
