@@ -44,14 +44,18 @@ fn program(args: &[&str]) -> (i32, String) {
     (output.status.code().expect("an exit code"), text)
 }
 
-/// The first seed whose run with these arguments prints all these texts.
-fn seed_that_prints(args: &[&str], texts: &[&str]) -> String {
-    let fits = |seed: &String| {
+/// The seeds whose runs with these arguments print all these texts.
+fn seeds_that_print(args: &[&str], texts: &[&str]) -> impl Iterator<Item = String> {
+    let fits = move |seed: &String| {
         let (_, output) = program(&[&["run", "--seed", seed], args].concat());
         texts.iter().all(|text| output.contains(text))
     };
-    let mut seeds = (1..100).map(|seed| seed.to_string());
-    seeds.find(fits).unwrap_or_else(|| panic!("no seed of {args:?} prints {texts:?}"))
+    (1..100).map(|seed| seed.to_string()).filter(fits)
+}
+
+fn seed_that_prints(args: &[&str], texts: &[&str]) -> String {
+    let first = seeds_that_print(args, texts).next();
+    first.unwrap_or_else(|| panic!("no seed of {args:?} prints {texts:?}"))
 }
 
 fn state(dir: &Dir) -> State {
@@ -177,16 +181,22 @@ fn a_failure_is_minimised_and_replays() {
 /// others.
 #[test]
 fn a_minimised_plan_keeps_the_faults_that_the_failure_needs() {
+    let planted = ["raft_chaos", "--bug", "OPERATION_APPLIED_TWICE"];
+    let seeds = seeds_that_print(&planted, &["Correctness: O1 Linearizability", "fault: kill"]);
+    // The failure of one seed may need all of its few strikes.
+    let shrinks = |seed: String| loses_strikes(&[&planted[..], &["--seed", &seed]].concat());
+    assert!(seeds.take(4).any(shrinks), "no plan has lost strikes and operations");
+}
+
+/// Minimises a failing run. Returns whether its plan has lost both strikes and operations.
+fn loses_strikes(which: &[&str]) -> bool {
     let dir = Dir::new("needs");
     let whole = dir.file("whole.json");
     let small = dir.file("small.json");
-    let planted = ["raft_chaos", "--bug", "OPERATION_APPLIED_TWICE"];
-    let seed = seed_that_prints(&planted, &["Correctness: O1 Linearizability", "fault: kill"]);
-    let which = [&planted[..], &["--seed", &seed]].concat();
-    let run = [&["run"], &which[..], &["--quiet", "--save", &whole]].concat();
+    let run = [&["run"], which, &["--quiet", "--save", &whole]].concat();
     let (code, text) = program(&run);
     assert_eq!(code, 12, "{text}");
-    let minimise = [&["minimise"], &which[..], &["--runs", "60", "-o", &small]].concat();
+    let minimise = [&["minimise"], which, &["--runs", "60", "-o", &small]].concat();
     let (code, text) = program(&minimise);
     assert_eq!(code, 12, "{text}");
     let load = |file: &str| Recipe::load(Path::new(file)).expect("a recipe");
@@ -197,10 +207,11 @@ fn a_minimised_plan_keeps_the_faults_that_the_failure_needs() {
     let size = |recipe: &Recipe| recipe.job.plan.as_ref().expect("a plan").size();
     let (strikes, frames, operations) = size(&small);
     let before = size(&whole);
-    assert!(strikes < before.0 && frames <= before.1 && operations < before.2, "{text}");
+    assert!(strikes <= before.0 && frames <= before.1 && operations <= before.2, "{text}");
     // The bug shows when a client repeats an operation. Without a lost frame or a dead machine no
     // client does.
     assert!(strikes + frames > 0 && operations > 0, "{text}");
+    strikes < before.0 && operations < before.2
 }
 
 /// Carrying out the whole recorded plan gives the same run.
