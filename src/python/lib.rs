@@ -9,6 +9,7 @@ mod forks;
 mod forward;
 mod process;
 mod session;
+mod slices;
 mod stat;
 mod watch;
 
