@@ -285,6 +285,7 @@ impl Shared {
         let feed_readers = applied.clone();
         let observe: Observe = Arc::new(move |applied| {
             let (watches, sharing, readers, other) = &observers;
+            // A grant of a lock must not overtake the notices of its entry (invariant F8).
             sharing.applied(applied, blocks_max);
             watches.applied(applied);
             readers.applied(applied);

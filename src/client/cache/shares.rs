@@ -73,6 +73,11 @@ impl Shares {
         self.state.lock().generation.is_some()
     }
 
+    /// Whether the shares belong to the generation with this number.
+    pub fn are_of(&self, generation: u64) -> bool {
+        self.state.lock().generation.as_ref().is_some_and(|all| all.number == generation)
+    }
+
     /// Whether the leader grants shares, perhaps not yet to this mount.
     pub fn are_offered(&self) -> bool {
         let state = self.state.lock();

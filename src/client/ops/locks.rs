@@ -2,9 +2,9 @@
 //! one machine. Only while this mount holds a file does the client keep its locks
 //! (`session::local_locks`).
 //!
-//! - The client commits a file's dirty bytes before it releases a lock, and fetches fresh
-//!   attributes after a lock is granted. So the next owner of the lock reads the previous owner's
-//!   writes.
+//! - The client commits a file's dirty bytes before it releases a lock, and makes sure that its
+//!   attributes are current after a lock is granted. So the next owner of the lock reads the
+//!   previous owner's writes (invariant F8).
 //! - The locks of a session end with it. From then on each open file description that had a lock
 //!   fails with EIO. The client repeats requests that were still waiting in the next session, and
 //!   their programs do not notice.
@@ -92,6 +92,17 @@ impl LockRequest {
 
 /// Ends when a signal interrupts the program.
 type Signal<'a> = Pin<&'a mut (dyn FusedFuture<Output = ()> + Send)>;
+
+/// What the client knows of other mounts' changes when it has got a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Granted {
+    /// This mount holds the file, so there are none.
+    Locally,
+    /// The client has had the notices of all changes before the grant.
+    AfterNotices,
+    /// Notices may be under way.
+    Unsure,
+}
 
 /// Why an operation on a lock has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,29 +194,35 @@ impl Client {
             match outcome {
                 // The session has just ended, and the new lock with it. The program has no answer
                 // yet, so retry.
-                Ok(()) if self.session.writing() != session => {}
+                Ok(_) if self.session.writing() != session => {}
                 Err(Refused::SessionOver) => {}
                 // close(2) does not wait for the answer to RELEASE. So a program that has closed a
                 // file may lock it again while the masters still have its old lock.
                 Err(Refused::With(Errno::EAGAIN)) if self.cache.locks.is_closing(&lock) => {}
                 Err(Refused::With(errno)) => return Err(errno),
                 Err(Refused::Unknown) => return Err(Cause::Timeout(Wait::Masters).into()),
-                Ok(()) => {
+                Ok(granted) => {
                     open.locked(session);
                     self.note_unlocked(&open.inode, replaced);
-                    let ino = open.inode.id;
-                    if local.is_some() {
-                        return Ok(());
-                    }
-                    self.session.hold_for_locks(session, &open.inode);
-                    if self.loader.getattr_fresh(ino).await.is_err() {
-                        // The next read asks the masters again.
-                        self.cache.forget(ino);
+                    if granted != Granted::Locally {
+                        self.session.hold_for_locks(session, &open.inode);
+                        self.catch_up(&open.inode, granted).await;
                     }
                     return Ok(());
                 }
             }
             mark!("lock asked for again");
+        }
+    }
+
+    /// Learns what the previous owner of a lock has written.
+    async fn catch_up(&self, inode: &Inode, granted: Granted) {
+        let is_shared = seam::now() < inode.lock().reasons(Fact::Content).share;
+        if granted == Granted::AfterNotices && guard!(EACH_LOCK_TAKES_A_QUERY, is_shared) {
+            mark!("lock granted of an unchanged file");
+        } else if self.loader.getattr_fresh(inode.id).await.is_err() {
+            // The next read asks the masters again.
+            self.cache.forget(inode.id);
         }
     }
 
@@ -232,7 +249,7 @@ impl Client {
         lock: Lock,
         waits: bool,
         signal: Signal<'_>,
-    ) -> (NthSession, Result<(), Refused>) {
+    ) -> (NthSession, Result<Granted, Refused>) {
         let (session, number) = self.session.grants.draw();
         if let Err(errno) = open.check_lock(|| session) {
             return (session, Err(Refused::With(errno)));
@@ -253,29 +270,37 @@ impl Client {
         op: LockOp,
         asking: &mut Asking<'_>,
         signal: Signal<'_>,
-    ) -> Result<(), Refused> {
-        match self.operate(session, Op::Lock(op)).await {
-            Err(Refused::With(Errno::EINPROGRESS)) => asking.waits(),
-            outcome => return outcome,
+    ) -> Result<Granted, Refused> {
+        let result = self.session.execute(Operation::of(session, Op::Lock(op))).await?;
+        match Errno::check(result.errno) {
+            Ok(()) if self.cache.shares.are_of(result.informed_in) => {
+                return Ok(Granted::AfterNotices);
+            }
+            Ok(()) => return Ok(Granted::Unsure),
+            Err(Errno::EINPROGRESS) => asking.waits(),
+            Err(errno) => return Err(Refused::With(errno)),
         }
-        let lock = op.lock.unwrap_or_default();
-        let is_interrupted = signal.is_terminated()
-            || tokio::select! {
+
+        let waited = match signal.is_terminated() {
+            true => None,
+            false => tokio::select! {
                 biased;
-                outcome = granted(&self.session, &self.queries, op) => outcome.map(|()| false)?,
-                () = signal => true,
-            };
-        if is_interrupted {
+                outcome = granted(&self.session, &self.queries, op) => Some(outcome?),
+                () = signal => None,
+            },
+        };
+        if waited.is_none() {
             match self.operate(session, Op::Unlock(take_back(&op))).await {
                 Err(Refused::With(Errno::EALREADY)) => {
                     mark!("lock granted before the request was taken back");
                 }
                 Ok(()) | Err(Refused::SessionOver) => return Err(Refused::With(Errno::EINTR)),
-                refused => return refused,
+                Err(refused) => return Err(refused),
             }
         }
-        self.cache.locks.granted(lock);
-        Ok(())
+
+        self.cache.locks.granted(op.lock.unwrap_or_default());
+        Ok(waited.unwrap_or(Granted::Unsure))
     }
 
     /// Executes an operation in this session or not at all.
@@ -432,7 +457,7 @@ pub(crate) async fn granted(
     session: &Session,
     queries: &Arc<Queries>,
     op: LockOp,
-) -> Result<(), Lost> {
+) -> Result<Granted, Lost> {
     // If the session of the request is over already, `named` ends at once, and the masters are not
     // asked.
     let id = session.current().id.get();
@@ -455,16 +480,17 @@ pub(crate) async fn granted(
     };
     tokio::select! {
         biased;
-        outcome = named => outcome,
+        // An answer to Watch has the notices of all changes before its grants.
+        outcome = named => outcome.map(|()| Granted::AfterNotices),
         () = asked => {
             mark!("lock granted by a leader that did not tell the client");
-            Ok(())
+            Ok(Granted::Unsure)
         }
     }
 }
 
 /// Takes or refuses a local lock. `None` if the request must wait, which it does at the masters.
-fn decide(file: &mut FileLocks, lock: Lock, waits: bool) -> Option<Result<(), Refused>> {
+fn decide(file: &mut FileLocks, lock: Lock, waits: bool) -> Option<Result<Granted, Refused>> {
     if lock.start > lock.last || lock.kind() == LockKind::Unspecified {
         return Some(Err(Refused::With(Errno::EINVAL)));
     }
@@ -472,7 +498,7 @@ fn decide(file: &mut FileLocks, lock: Lock, waits: bool) -> Option<Result<(), Re
         return (!waits).then_some(Err(Refused::With(Errno::EAGAIN)));
     }
     file.take(lock);
-    Some(Ok(()))
+    Some(Ok(Granted::Locally))
 }
 
 /// The operation that ends all locks on a file.

@@ -375,6 +375,7 @@ impl Watcher {
         // A follower must not answer from the state before a change that the client knows of.
         let changed = reply.shares.iter().flat_map(|news| &news.notices).map(|notice| notice.index);
         changed.max().inspect(|index| self.masters.nearest.heard(0, reply.term, *index));
+        // The notices come before the grants (invariant F8).
         let noticed = self.notices.take(&self.session, reply.shares, asked);
         self.session.leases.recall(&reply.recalled);
         self.session.grants.heard(&reply.granted);

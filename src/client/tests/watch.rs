@@ -141,7 +141,7 @@ async fn a_client_asks_about_requests_that_the_next_leader_does_not_name() {
         let session = session.clone();
         let queries = queries.clone();
         let op = pb::LockOp { lock: Some(pb::Lock::default()), request };
-        tokio::spawn(async move { locks::granted(&session, &queries, op).await })
+        tokio::spawn(async move { locks::granted(&session, &queries, op).await.map(drop) })
     };
     let waits = [wait(one), wait(two)];
     let watching =
@@ -228,7 +228,7 @@ fn a_waiting_client_gets_its_lock_also_after_a_change_of_leader() {
             for request in requests {
                 let granted = locks::granted(&b.session, &b.queries, whole(request));
                 let granted = tokio::time::timeout(LONG, granted).await;
-                assert_eq!(granted, Ok(Ok(())), "the leader died: {leader_dies}");
+                assert!(matches!(granted, Ok(Ok(_))), "{granted:?}; leader died: {leader_dies}");
             }
             assert_eq!(unlock(&b).await, 0);
         });

@@ -65,6 +65,11 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
     reply.has_neighbours = shared.neighbours.lock().any_beside(session, began);
     reply.unseen = directory_readers::unknown_to_others(shared, session, wanted);
     lock_waits::note(shared, &locks, &reply.results);
+    for (place, _) in locks {
+        if let Some(result) = reply.results.get_mut(place) {
+            result.informed_in = settle::informed_in(shared, session)?;
+        }
+    }
     let held = reply.results.iter().map(|result| result.held).filter(|inode| *inode != 0);
     recall::begin(shared, session, &held.collect::<Vec<_>>())?;
     settle::finish(shared, (session, settles), index, &mut reply).await?;

@@ -195,6 +195,12 @@ fn attrs_in(result: &pb::QueryResult) -> impl Iterator<Item = &Attr> {
     result.dir.iter().chain(attr).chain(entries.iter().filter_map(|entry| entry.attr.as_ref()))
 }
 
+/// The generation in which the session's shares show every change that was applied so far; 0 if
+/// they may not (invariant F8).
+pub(super) fn informed_in(shared: &Shared, session: SessionId) -> Result<u64, Refusal> {
+    Ok(with(shared, |shares, _| shares.informed_in(session))?.flatten().unwrap_or(0))
+}
+
 /// Completes the reply to a batch that was applied, or repeated, at `index`. If notices are open,
 /// and unless the client `settles` by itself, the reply waits for them (invariant S7).
 pub(crate) async fn finish(

@@ -328,6 +328,13 @@ impl Shares {
         sharer.map_or((ONCE, 0), |sharer| (sharer.generation, sharer.batch.1))
     }
 
+    /// The session's generation, if it has acknowledged every notice so far.
+    pub fn informed_in(&self, session: SessionId) -> Option<u64> {
+        let sharer = self.sharers.get(&session)?;
+        let is_behind = guard!(LOCK_OVERTAKES_NOTICE, sharer.acknowledged < sharer.last);
+        (!is_behind).then_some(sharer.generation)
+    }
+
     // ---- changes ----
 
     /// Queues the notices and grants the shares of an applied entry.

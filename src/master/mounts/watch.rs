@@ -348,6 +348,8 @@ pub(crate) async fn watch(
     if errno != 0 {
         shared.watches.end(session);
     }
+    // The grants are read before the notices, so the reply has those of all earlier changes
+    // (invariant F8).
     let granted = shared.watches.unheard(session);
     maybe!(!granted.is_empty(), "client told of a granted lock");
     // The flush is read first: a client that has carried it out must know the quota for which it

@@ -3490,6 +3490,10 @@ pub struct OpResult {
     /// object: the directory can be pruned now
     #[prost(bool, tag = "12")]
     pub is_hollow: bool,
+    /// lock: the generation of shares in which the session had acknowledged all notices when it got the lock; otherwise 0.
+    /// The leader adds this to its reply, and the tables never hold it.
+    #[prost(uint64, tag = "13")]
+    pub informed_in: u64,
 }
 /// leases: the client knows Watch, HoldOp and replies about held inodes. Another client gets its session only when
 /// nothing is held.
