@@ -154,7 +154,19 @@ impl MooseFilesystem {
     ) where
         F: Future<Output = Result<T, Errno>> + Send + 'static,
     {
-        self.run(call, reply, Box::pin(work(self.shared.clone())));
+        self.run(&self.runtime, call, reply, Box::pin(work(self.shared.clone())));
+    }
+
+    /// [`MooseFilesystem::spawn`] on the thread for short reads.
+    pub(crate) fn spawn_apart<R: Send + 'static, T: Outcome, F>(
+        &self,
+        call: Call,
+        reply: (R, impl FnOnce(R, Result<T, Errno>) + Send + 'static),
+        work: impl FnOnce(Arc<Shared>) -> F,
+    ) where
+        F: Future<Output = Result<T, Errno>> + Send + 'static,
+    {
+        self.run(&self.shared.short_reads, call, reply, Box::pin(work(self.shared.clone())));
     }
 
     /// [`MooseFilesystem::spawn`] for a request that needs permissions. Those through an open file
@@ -168,11 +180,12 @@ impl MooseFilesystem {
         F: Future<Output = Result<T, Errno>> + Send + 'static,
     {
         let work: Work<T> = Box::pin(work(self.shared.clone()));
-        self.run(call, reply, Box::pin(call.caller.runs(callers::groups, work)));
+        self.run(&self.runtime, call, reply, Box::pin(call.caller.runs(callers::groups, work)));
     }
 
     fn run<R: Send + 'static, T: Outcome>(
         &self,
+        runtime: &seam::Spawner,
         call: Call,
         (reply, send): (R, impl FnOnce(R, Result<T, Errno>) + Send + 'static),
         mut work: Work<T>,
@@ -191,9 +204,8 @@ impl MooseFilesystem {
             });
         }
         let mut work = call.actor.runs(work);
-        let _runtime = self.runtime.enter();
-        match seam::poll_once(Pin::new(&mut work)) {
-            Some(Poll::Ready(outcome)) => return send(reply, outcome),
+        match runtime.within(|| seam::poll_once(Pin::new(&mut work))) {
+            Some(Poll::Ready(outcome)) => return runtime.within(|| send(reply, outcome)),
             Some(Poll::Pending) => {}
             // A panic ends the request, not this thread.
             None => return,
@@ -217,9 +229,7 @@ impl MooseFilesystem {
             shared.orphans.remove(number);
             Box::pin(shared.clear_up(call, opened)).await;
         };
-        // With one type for all requests, tokio's code for tasks is compiled only once.
-        let answer: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(answer);
-        self.runtime.spawn(answer);
+        runtime.spawn(answer);
     }
 }
 

@@ -2,11 +2,12 @@
 
 use crate::answering::of_kernel;
 use crate::filesystem::MooseFilesystem;
-use crate::shared::{pieces, written};
+use crate::shared::{Shared, pieces, written};
 use bytes::Bytes;
 use fuser::*;
 use mooseng_client::Handle;
 use mooseng_client::kernel::{Call, ReadRequest, Route, WriteRequest};
+use std::sync::Arc;
 
 impl MooseFilesystem {
     pub(crate) fn read_file(&self, call: Call, read: ReadRequest, reply: ReplyData) {
@@ -14,9 +15,13 @@ impl MooseFilesystem {
             self.inline();
             return pieces(reply, Ok(found));
         }
-        self.spawn(call, (reply, pieces), move |shared| async move {
-            shared.frontend.read(call, read).await
-        });
+
+        let work = move |shared: Arc<Shared>| async move { shared.frontend.read(call, read).await };
+        if self.shared.client.is_short_read_beside_stream(read.len) {
+            self.spawn_apart(call, (reply, pieces), work);
+        } else {
+            self.spawn(call, (reply, pieces), work);
+        }
     }
 
     pub(crate) fn write_file(

@@ -15,6 +15,7 @@ use mooseng_client::kernel::{
 use mooseng_client::{Handle, NewFile, NewNode, SetAttr, with_umask};
 use mooseng_core::pb::FileKind;
 use mooseng_core::posix::SNAPSHOTS_DIR;
+use mooseng_core::seam::Spawner;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -23,11 +24,12 @@ use std::time::SystemTime;
 
 pub(crate) struct MooseFilesystem {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) runtime: tokio::runtime::Handle,
+    pub(crate) runtime: Spawner,
 }
 
 impl MooseFilesystem {
     pub(crate) fn new(shared: Arc<Shared>, runtime: tokio::runtime::Handle) -> MooseFilesystem {
+        let runtime = Spawner::from(runtime);
         let weak = Arc::downgrade(&shared);
         runtime.spawn(mooseng_core::seam::keep_running("requests", move || {
             answering::tick(weak.clone())

@@ -214,7 +214,7 @@ pub fn mount(
     // repeated.
     let dir = check_mount_point(&dir)?;
     let failed = |e: io::Error| MountError::Failed(dir.clone(), e.to_string());
-    let shared = shared(client, config, &options, &dir);
+    let shared = shared(client, config, &options, &dir)?;
     let (device, place) = attach::attach(&dir, &source, &options).map_err(|e| match e.kind() {
         io::ErrorKind::PermissionDenied => MountError::NoRights,
         _ => failed(e),
@@ -235,7 +235,11 @@ pub(crate) fn shared(
     config: &MountConfig,
     options: &Options,
     dir: &Path,
-) -> Arc<Shared> {
+) -> Result<Arc<Shared>, MountError> {
+    let short_reads = client.start_thread_for_short_reads().map_err(|error| {
+        MountError::Failed(dir.to_owned(), format!("cannot start a thread: {error}"))
+    })?;
+
     let notifier = Arc::new(KernelNotifier::new());
     let locks = !options.local_locks && client.has_locks();
     if !locks && !options.local_locks {
@@ -248,7 +252,8 @@ pub(crate) fn shared(
     if options.exact {
         client.set_exact();
     }
-    Arc::new(Shared {
+    Ok(Arc::new(Shared {
+        short_reads,
         gate: crate::gate::Gate::new(threads(config)),
         root: crate::convert::Root(client.root()),
         last_root: crate::service_manager::LastRoot::new(client.known_attr(client.root())),
@@ -263,7 +268,7 @@ pub(crate) fn shared(
         lock_waits: Default::default(),
         place: OnceLock::new(),
         refusal: Default::default(),
-    })
+    }))
 }
 
 /// JSON for [`crate::MOUNT`].

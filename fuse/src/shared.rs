@@ -14,7 +14,7 @@ use mooseng_client::Client;
 use mooseng_client::kernel::{Cacheable, Call, Frontend, OpenedFile};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
-use mooseng_core::seam::Mutex;
+use mooseng_core::seam::{Mutex, Spawner};
 use std::io::IoSlice;
 use std::sync::{Arc, OnceLock};
 
@@ -36,6 +36,8 @@ pub(crate) struct Shared {
     pub(crate) allow_idmap: bool,
     pub(crate) kernel: Arc<KernelNotifier>,
     pub(crate) orphans: Orphans,
+    /// Runs short reads while streams keep the network threads busy.
+    pub(crate) short_reads: Spawner,
     pub(crate) gate: crate::gate::Gate,
     pub(crate) lock_waits: LockWaits,
     /// Where the filesystem is mounted, as soon as it is.

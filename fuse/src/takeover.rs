@@ -110,7 +110,7 @@ impl Successor {
                 "cannot start {threads} threads: {error}; raise the process's limits, or lower --threads"
             )))
         })?;
-        let shared = shared(client, config, &Options::parse(&config.options)?, &config.dir);
+        let shared = shared(client, config, &Options::parse(&config.options)?, &config.dir)?;
         let present = crate::mountinfo::at(&config.dir)
             .map_err(failed)?
             .map(|it| it.options)

@@ -106,7 +106,7 @@ pub struct Client {
     errors: ErrorLog,
     /// The last inode whose open has asked the masters.
     last_loaded: AtomicU64,
-    walk: Mutex<ops::walks::Walk>,
+    walk: Mutex<ops::walks::TreeWalk>,
     /// Whether close(2) waits for the commit in any case.
     sync_close: AtomicBool,
     /// Where the client is mounted.
@@ -387,6 +387,17 @@ impl Client {
     /// the leader answers.
     pub fn set_open_age(&self, age: Duration) {
         self.cache.timed.followers.set_open_age(age.min(self.limits.attr_ttl));
+    }
+
+    /// Starts a thread that receives the replies to short reads while streams keep the client's own
+    /// threads busy (invariant N5).
+    pub fn start_thread_for_short_reads(&self) -> std::io::Result<seam::Spawner> {
+        self.masters.pool.start_thread_for_short_calls(self.runtime.clone())
+    }
+
+    /// Whether a read of this length should run on that thread.
+    pub fn is_short_read_beside_stream(&self, len: usize) -> bool {
+        len < mooseng_wire::LONG_BYTES && self.masters.pool.has_stream()
     }
 
     /// Forbids answers with a time to live: the client then uses only what it shares or holds, and

@@ -50,7 +50,7 @@ pub use pace::{
     CROWDED_FOR, Direction, FIRST_PIECE_BYTES, PIECE_TIME, PatientClock, ROOMY_PIECE_BYTES,
     SLOW_PIECE_BYTES,
 };
-pub use pool::Pool;
+pub use pool::{LONG_BYTES, Pool};
 pub use server::{Handler, Server};
 
 use bytes::{Bytes, BytesMut};

@@ -16,7 +16,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::backoff::Backoff;
 use mooseng_core::limits::Limits;
 use mooseng_core::seam::{self, Mono};
-use mooseng_core::seam::{Mutex, MutexGuard};
+use mooseng_core::seam::{Mutex, MutexGuard, Spawner, Threads};
 use mooseng_core::trust::{Stage, Trust};
 use mooseng_core::{guard, mark};
 use prost::Message;
@@ -27,6 +27,8 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use ways::Way;
+
+pub use ways::LONG_BYTES;
 
 /// A call with a longer payload travels as bulk data, so that heartbeats do not wait behind long
 /// log entries. On a slow link half a piece is long already.
@@ -51,9 +53,18 @@ pub struct Pool {
     limits: Arc<Limits>,
     trust: Arc<Trust>,
     region: OnceLock<String>,
+    threads: OnceLock<Placement>,
+    /// The latest [`ways::Stream::ends`] of all peers, in nanoseconds of [`Mono`].
+    streams_end: AtomicU64,
     next_id: AtomicU64,
     clock: Arc<PatientClock>,
     state: Mutex<State>,
+}
+
+/// Where the tasks of connections run, if not on the threads of the call that dials.
+struct Placement {
+    short_calls: Threads,
+    others: Spawner,
 }
 
 struct State {
@@ -120,6 +131,8 @@ impl Pool {
             limits,
             trust,
             region: OnceLock::new(),
+            threads: OnceLock::new(),
+            streams_end: AtomicU64::new(0),
             next_id: AtomicU64::new(first),
             clock: Arc::default(),
             state: Mutex::new(state),
@@ -147,6 +160,19 @@ impl Pool {
         if self.limits.compression {
             let _ = self.region.set(region.to_owned());
         }
+    }
+
+    /// Starts a thread that receives the replies to short calls beside streams, unless there is one.
+    /// All other connections then run on `others`, whichever task dials them (invariant N5).
+    pub fn start_thread_for_short_calls(&self, others: Spawner) -> std::io::Result<Spawner> {
+        let short_calls = Threads::start("short calls", 1)?;
+        let threads = self.threads.get_or_init(|| Placement { short_calls, others });
+        Ok(threads.short_calls.spawner.clone())
+    }
+
+    /// Whether a stream to or from any peer is running.
+    pub fn has_stream(&self) -> bool {
+        seam::now().0 < self.streams_end.load(Ordering::Relaxed)
     }
 
     /// The region that this process names in its hellos; empty if it compresses nothing.
@@ -413,7 +439,9 @@ impl Pool {
         let way = {
             let mut state = self.state();
             let entry = state.peers.get_mut(address)?;
-            entry.stream.way(bytes, self.limits.network_threads, entry.pace.as_ref()?)
+            let way = entry.stream.way(bytes, self.limits.network_threads, entry.pace.as_ref()?);
+            self.streams_end.fetch_max(entry.stream.ends().0, Ordering::Relaxed);
+            way
         };
         let Begun::Live(conn) = (way != Way::Bulk).then(|| self.begin(address, way))? else {
             return None;
@@ -484,7 +512,13 @@ impl Pool {
             pace,
             backoff,
         };
-        seam::spawn(dial.run(sender));
+        match self.threads.get() {
+            Some(threads) if way == Way::Spare(0) => {
+                threads.short_calls.spawner.spawn(dial.run(sender))
+            }
+            Some(threads) => threads.others.spawn(dial.run(sender)),
+            None => seam::spawn(dial.run(sender)),
+        };
         Begun::Dialling(dialling)
     }
 

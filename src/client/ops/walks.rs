@@ -17,20 +17,27 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const LEASES_PER_CHANGE: usize = 2;
 /// Most leases that are requested together.
 const LEASES_MAX: usize = 128;
+/// Searching so many names of a directory takes a small part of the time of a commit.
+const NAMES_PER_CHANGE: usize = 1024;
 
 /// The latest changes of files on this mount.
 #[derive(Debug, Default)]
-pub struct Walk {
+pub struct TreeWalk {
     last_file: InodeId,
     last_at: Mono,
     /// How many leases the client may request.
     credit: usize,
+    /// How many changes earn no credit, because the last search for files was in vain.
+    debt: usize,
 }
 
-impl Walk {
+impl TreeWalk {
     fn step(&mut self, file: InodeId, now: Mono) {
         if now.since(self.last_at) > PAUSE_MAX {
             self.credit = 0;
+            self.debt = 0;
+        } else if self.debt > 0 {
+            self.debt -= 1;
         } else if file != self.last_file {
             self.credit = (self.credit + LEASES_PER_CHANGE).min(LEASES_MAX);
         }
@@ -80,13 +87,13 @@ impl Client {
         let Some(dir) = parent.and_then(|id| self.cache.table.peek(id)) else { return 0 };
         let leases = &self.session.leases;
 
-        let (is_held, next) = {
+        let (is_held, searched, next) = {
             let state = dir.lock();
             let is_held = state.is_held(now);
             let is_free = state.is_free_to_lease(now) && !leases.backs_off(dir.id, now);
             let Some(names) = state.dir.as_ref().filter(|_| is_held || is_free) else { return 0 };
             let later = names.files().filter(|(_, id)| *id > after.id);
-            (is_held, first_by_inode(later.collect(), most))
+            (is_held, names.len(), first_by_inode(later.collect(), most))
         };
 
         let mut files = Vec::new();
@@ -100,6 +107,9 @@ impl Client {
             }
         }
         if files.is_empty() {
+            let mut walk = self.walk.lock();
+            walk.debt = searched / NAMES_PER_CHANGE;
+            walk.credit = if walk.debt > 0 { 0 } else { walk.credit };
             return 0;
         }
 

@@ -22,6 +22,12 @@ where
 #[derive(Clone)]
 pub struct Spawner(tokio::runtime::Handle);
 
+impl From<tokio::runtime::Handle> for Spawner {
+    fn from(runtime: tokio::runtime::Handle) -> Spawner {
+        Spawner(runtime)
+    }
+}
+
 impl Spawner {
     /// The spawner of the calling task's runtime. Panics outside of a runtime.
     pub fn current() -> Spawner {

@@ -7,7 +7,7 @@ use mooseng_core::{guard, shrunk};
 use std::time::Duration;
 
 /// A call that moves so many bytes is part of a stream.
-const LONG_BYTES: usize = 64 << 10;
+pub const LONG_BYTES: usize = 64 << 10;
 /// A stream has ended after a pause of this length.
 const PAUSE: Duration = Duration::from_millis(500);
 /// A stream is spread after so many calls. A shorter one would not pay for the handshakes.
@@ -33,6 +33,11 @@ pub(super) struct Stream {
 }
 
 impl Stream {
+    /// When the stream ends unless it goes on. One that is too short to be spread does not count.
+    pub fn ends(&self) -> Mono {
+        if self.calls < shrunk!(SPREAD_AFTER, 1) { Mono(0) } else { self.ends }
+    }
+
     /// The best connection for a bulk call that moves so many bytes, in a process with so many
     /// network threads.
     pub fn way(&mut self, bytes: usize, threads: usize, pace: &Pace) -> Way {
