@@ -83,6 +83,10 @@ impl MooseFilesystem {
     /// Answers a request for the attributes of a directory of the past, by which the kernel may
     /// judge a permission.
     pub(crate) fn get_past_attributes(&self, call: Call, reply: ReplyAttr) {
+        if SystemCall::tests_no_writing(call.caller.thread) {
+            return self.get_attributes(call, None, (reply, attr));
+        }
+
         let tests_writing = move || {
             let path = SystemCall::of(call.caller.thread).and_then(|it| it.tested());
             path.is_some_and(|path| ends_in_past(&path))

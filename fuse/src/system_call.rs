@@ -46,6 +46,11 @@ impl SystemCall {
         })
     }
 
+    /// Whether the thread is seen to sleep in a call that tests no permission to write. Does not wait.
+    pub fn tests_no_writing(thread: u32) -> bool {
+        SystemCall::within(thread, LOOKS_AT_ONCE).is_some_and(|call| call.write_test().is_none())
+    }
+
     fn within(thread: u32, looks: u32) -> Option<SystemCall> {
         let file = File::open(callers::path(thread, "syscall")?).ok()?;
         let mut buffer = [0; LINE_BYTES];
@@ -133,17 +138,20 @@ impl SystemCall {
         Some(paths.iter().any(|path| path.file_name() == Some(OsStr::from_bytes(name))))
     }
 
-    /// The whole path for which access(2) tests the permission to write, if the call is that.
-    pub fn tested(&self) -> Option<PathBuf> {
+    /// If the call is access(2) with `W_OK`: its directory, and which argument is its path.
+    fn write_test(&self) -> Option<(i32, usize)> {
         let (dir, path) = match self.number {
             libc::SYS_faccessat | libc::SYS_faccessat2 => (self.args[0] as i32, 1),
             #[cfg(target_arch = "x86_64")]
             libc::SYS_access => (libc::AT_FDCWD, 0),
             _ => return None,
         };
-        if self.args[path + 1] & libc::W_OK as u64 == 0 {
-            return None;
-        }
+        (self.args[path + 1] & libc::W_OK as u64 != 0).then_some((dir, path))
+    }
+
+    /// The whole path for which access(2) tests the permission to write, if the call is that.
+    pub fn tested(&self) -> Option<PathBuf> {
+        let (dir, path) = self.write_test()?;
         let link = if dir == libc::AT_FDCWD { "cwd".to_owned() } else { format!("fd/{dir}") };
         let start = std::fs::read_link(callers::path(self.thread, &link)?).unwrap_or_default();
         Some(start.join(self.path(path)?))
