@@ -6,4 +6,5 @@ pub mod fetch;
 mod jobs;
 mod lanes;
 pub mod readahead;
+mod strides;
 pub mod writers;

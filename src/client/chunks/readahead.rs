@@ -1,8 +1,10 @@
 //! Read-ahead: when the client reads bytes before a program asks for them, and how many. All
 //! readers of a mount share the memory for these bytes.
 
+use super::strides::Stride;
 use mooseng_core::seam::{self, Mono, Mutex};
 use mooseng_core::{fault, guard};
+use std::ops::Range;
 use std::time::Duration;
 
 /// Sequential readers are counted in periods of this length.
@@ -61,6 +63,7 @@ impl Readers {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReadAhead {
     run: Run,
+    stride: Stride,
     /// End of what was read ahead.
     until: u64,
     /// The period in which this file was last counted among the readers.
@@ -158,6 +161,18 @@ impl ReadAhead {
         let from = self.until;
         self.until = end + ahead;
         Some((from, self.until))
+    }
+
+    /// Records the same read for a program that may read records at a constant distance. Returns
+    /// those to read ahead now, at most `window` bytes.
+    pub fn records(
+        &mut self,
+        off: u64,
+        len: u64,
+        window: u64,
+        readers: &Readers,
+    ) -> Vec<Range<u64>> {
+        self.stride.read(off, len, || window.min(readers.share(&mut self.counted)))
     }
 }
 

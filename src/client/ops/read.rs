@@ -18,6 +18,7 @@ use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::ChunkId;
 use mooseng_core::{guard, mark, seam, shrunk};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -108,10 +109,7 @@ impl Client {
         let mut backoff = Backoff::constant(self.limits.server_suspect / (ATTEMPTS_MAX / 2));
         while attempts < ATTEMPTS_MAX {
             let mut parts = plan(&mut inode.lock(), off, len);
-            let unknown = parts.iter().find_map(|part| match part {
-                Part::Unknown(at) => Some(*at),
-                _ => None,
-            });
+            let unknown = first_unknown(&parts);
             let is_short = attempts == 0 && len <= SHORT_BYTES;
             // The range may have any number of extents, so their next page is no new attempt.
             let is_next_page = asked.is_some() && unknown > asked;
@@ -164,7 +162,7 @@ impl Client {
         Err(Cause::KeptChanging.into())
     }
 
-    /// Fetches the bytes of a plan that has no [`Part::Unknown`].
+    /// Fetches the bytes of a plan, except those of [`Part::Unknown`].
     pub(super) async fn gather(
         &self,
         parts: Vec<Part>,
@@ -252,19 +250,19 @@ impl Client {
         Ok(())
     }
 
-    /// Starts reading what a sequential reader will need next.
+    /// Starts reading what a sequential or strided reader will need next.
     pub(super) fn read_ahead(&self, open: &Arc<OpenFile>, off: u64, len: usize) {
         let window = self.limits.readahead_bytes.min(self.limits.data_cache_bytes / 4) as u64;
         let window = window.min(self.fetcher.replicas.piece() * shrunk!(PIECES_AHEAD_MAX, 1));
-        let next = {
+        let readers = &self.fetcher.readers;
+        let (next, records) = {
             let mut ahead = open.ahead.lock();
-            ahead.read(
-                off,
-                len as u64,
-                (window, self.fetcher.replicas.windows()),
-                &self.fetcher.readers,
-            )
+            let next =
+                ahead.read(off, len as u64, (window, self.fetcher.replicas.windows()), readers);
+            (next, ahead.records(off, len as u64, window, readers))
         };
+        self.read_records(&open.inode, records);
+
         let Some((from, to)) = next else { return };
         let to = to.min(open.inode.lock().size());
         if from >= to {
@@ -277,12 +275,44 @@ impl Client {
             let _ = me.read_range(&inode, from, to - from).await;
         });
     }
+
+    /// Starts to fetch these ranges of a file into the cache. Those in one chunk share a call.
+    fn read_records(&self, inode: &Arc<Inode>, records: Vec<Range<u64>>) {
+        let Some(me) = (!records.is_empty()).then(|| self.me.upgrade()).flatten() else { return };
+        let inode = inode.clone();
+        mark!("strided records read ahead");
+
+        self.runtime.spawn(async move {
+            let plan_all = || {
+                let mut state = inode.lock();
+                Vec::from_iter(
+                    records.iter().flat_map(|it| plan(&mut state, it.start, it.end - it.start)),
+                )
+            };
+
+            // If a step fails, the reader that needs the bytes repeats it and gets the error.
+            let mut parts = plan_all();
+            if let Some(at) = first_unknown(&parts) {
+                let _ = me.loader.load_gap(&inode, (at, false), me.limits.follower_age()).await;
+                parts = plan_all();
+            }
+            let _ = me.gather(parts).await;
+        });
+    }
 }
 
 /// Whether the cached size and content are valid. If another mount has changed the file since, the
 /// client learns that after the time to live of the attributes.
 pub(super) fn is_fresh(inode: &Inode) -> bool {
     inode.lock().reasons(Fact::Content).is_valid(seam::now())
+}
+
+/// The first offset in a plan whose extent is not cached.
+fn first_unknown(parts: &[Part]) -> Option<u64> {
+    parts.iter().find_map(|part| match part {
+        Part::Unknown(at) => Some(*at),
+        _ => None,
+    })
 }
 
 fn push_zeros(found: &mut Vec<Bytes>, len: u64) {

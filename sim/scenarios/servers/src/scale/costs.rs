@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use mooseng_client::{Client, NewNode, Stats, as_user};
 use mooseng_core::ids::{ChunkId, InodeId, ROOT, ServerId};
-use mooseng_core::pb::FileKind;
+use mooseng_core::pb::{FileKind, LockKind};
 use mooseng_namespace::tables::Chunks;
 use mooseng_sim_support::calm_day::{CalmDay, Machine};
 use mooseng_sim_support::files::{READ_ONLY, calm, create, noise, open};
@@ -18,7 +18,7 @@ use mooseng_sim_support::strikes::masters_know_rules;
 use mooseng_sim_world::cluster::full::Cluster;
 use mooseng_sim_world::cluster::rows;
 use mooseng_sim_world::failure::{Oracle, violation};
-use mooseng_sim_world::kernel::{Kernel, O_CREAT, O_RDONLY, O_RDWR, Process};
+use mooseng_sim_world::kernel::{FileLock, Kernel, LockCall, O_CREAT, O_RDONLY, O_RDWR, Process};
 use mooseng_sim_world::oracles::garbage;
 use mooseng_sim_world::scenario::Scenario;
 use mooseng_sim_world::trace;
@@ -30,8 +30,8 @@ use tokio::time::sleep;
 
 pub const SCENARIO: Scenario = Scenario {
     name: "costs",
-    about: "sparse reads, scans, walks and work queues take few calls, and neighbours little time",
-    seeds: 7,
+    about: "reads, scans, walks, queues and locks take few calls, and neighbours little time",
+    seeds: 9,
     limit: PATIENCE,
     must_count: &[MEASURED],
     run: |seed| Box::pin(run(seed)),
@@ -41,7 +41,7 @@ const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
 async fn run(seed: u64) {
-    let load = seed % 7;
+    let load = seed % 9;
     let mut options = measured(seed, USUAL).chunkservers(4).options();
     options.data = if load == 3 { 2 } else { 1 };
     if matches!(load, 2 | 3) {
@@ -61,6 +61,8 @@ async fn run(seed: u64) {
                 4 => old_tree(&machine).await,
                 5 => work_queue(&machine).await,
                 6 => storm(&machine).await,
+                7 => strided_reads(&machine).await,
+                8 => passed_lock(&machine).await,
                 _ => slow_port(&machine).await,
             }
         }
@@ -110,6 +112,55 @@ async fn sparse_reads(machine: &Machine) {
         let percent = 100 * fetched / (offsets.len() as u64 * len);
         judge([("bytes fetched for 100 bytes of a sparse read", percent, 100..150)]);
     }
+}
+
+/// Four mounts write records in turn into one file, and a fifth reads those of one writer.
+async fn strided_reads(machine: &Machine) {
+    const RECORD: u64 = 47_008;
+    const WRITERS: u64 = 4;
+    const EACH: u64 = 100;
+    let content = noise(&mut machine.rng("records"), RECORD * WRITERS * EACH);
+    let offsets = |rank: u64| Vec::from_iter((0..EACH).map(|nth| (nth * WRITERS + rank) * RECORD));
+
+    store(&machine.mount().await, "file", &Bytes::new()).await;
+    for rank in 0..WRITERS {
+        let writer = machine.mount().await;
+        let handle = open(&writer, "file", O_RDWR).await;
+        for off in offsets(rank) {
+            let record = content.slice(off as usize..(off + RECORD) as usize);
+            calm(writer.write(handle, off, record).await);
+        }
+        calm(writer.fsync(handle, false).await);
+    }
+
+    let Stats { reads, read_bytes, .. } = read_cold(machine, &content, &offsets(1), RECORD).await;
+    judge([
+        ("calls for 100 strided records", 100 * reads / EACH, 1..40),
+        ("bytes fetched for 100 bytes of them", 100 * read_bytes / (EACH * RECORD), 100..130),
+    ]);
+}
+
+/// Two mounts take the lock of one file in turns, and do not write.
+async fn passed_lock(machine: &Machine) {
+    const TURNS: u64 = 100;
+    let kernels = [kernel(machine).await, kernel(machine).await];
+    let mut users = Vec::new();
+    for kernel in &kernels {
+        let mut process = kernel.process();
+        let file = calm(process.open("/lock", O_CREAT | O_RDWR).await);
+        users.push((process, file));
+    }
+
+    let queries = || kernels.iter().map(|it| it.stats().queries).sum::<u64>();
+    let before = queries();
+    for turn in 0..TURNS as usize {
+        let (process, file) = &users[turn % 2];
+        for kind in [Some(LockKind::Exclusive), None] {
+            let lock = FileLock { call: LockCall::Flock, kind, start: 0, last: u64::MAX };
+            calm(process.lock(*file, lock, true).await);
+        }
+    }
+    judge([("queries for 100 locks", 100 * (queries() - before) / TURNS, 0..20)]);
 }
 
 async fn scan_after_overwrites(machine: &Machine, cluster: &Cluster) {

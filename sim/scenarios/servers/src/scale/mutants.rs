@@ -14,25 +14,29 @@ pub(super) const ALL: &[Planted] = planted! {
         "the kernel keeps the listing of an open directory of which the mount shares only the permissions";
     SWEEP_COVERS_LATER_NAMES in [busy_directory 4]:
         "a mount that has once dropped a busy directory's names hears of no later removal";
-    JUMPS_ARE_READ_AHEAD in [costs 7]:
+    JUMPS_ARE_READ_AHEAD in [costs 9]:
         "short jumps forward count as a stream, and all between them is fetched";
-    EACH_EXTENT_TAKES_A_CALL in [costs 7]:
+    EACH_EXTENT_TAKES_A_CALL in [costs 9]:
         "the scan of an overwritten file makes a call for each extent";
-    OLD_FILES_CHANGE_ONE_BY_ONE in [costs 7]:
+    EACH_LOCK_TAKES_A_QUERY in [costs 9]:
+        "each lock asks for the attributes of a file that has not changed";
+    EACH_RECORD_TAKES_CALLS in [costs 9]:
+        "records at a constant distance are not read ahead";
+    OLD_FILES_CHANGE_ONE_BY_ONE in [costs 9]:
         "each change of an old file waits for a commit";
-    BUSY_DIR_RECALLS_EACH_FILE in [costs 7]:
+    BUSY_DIR_RECALLS_EACH_FILE in [costs 9]:
         "a mount keeps the leases of the files that it has made in a busy directory";
-    STORM_IGNORES_OTHER_MOUNTS in [costs 7]:
+    STORM_IGNORES_OTHER_MOUNTS in [costs 9]:
         "a storm sends full batches while another mount waits behind them";
-    STORM_IGNORES_OTHER_USERS in [costs 7]:
+    STORM_IGNORES_OTHER_USERS in [costs 9]:
         "a storm fills the queue while another user of its mount waits behind it";
-    SLOW_PORT_TAKEN_FOR_OWN in [costs 7]:
+    SLOW_PORT_TAKEN_FOR_OWN in [costs 9]:
         "a writer stays with a server whose port is slow, although the others are fast";
     REMOVABLE_FILE_LINKED_EARLY in [tree_walks 400]:
         "a link is answered early while another mount can remove the file";
     SYNCED_FILE_LINKED_EARLY in [tree_walks 6]:
         "the link of a synced file is answered early";
-    LISTED_BLOCKS_NOT_CHECKED in [costs 7]:
+    LISTED_BLOCKS_NOT_CHECKED in [costs 9]:
         "blocks that were read as a list of ranges are used without a check of their CRCs";
     HALF_FILTER_PROVES_ABSENCE in [data_sets 20]:
         "a name counts as absent before the mount has read all names of its directory";
