@@ -8,6 +8,7 @@ use super::{Store, StoreError};
 use bytes::Bytes;
 use mooseng_core::checksum::{Block, judge};
 use mooseng_core::limits::FRAME_PAYLOAD_BYTES_MAX;
+use mooseng_core::pb::ReadRange;
 use mooseng_core::seam::DiskFile;
 use mooseng_core::{mark, shrunk};
 use std::io;
@@ -17,6 +18,9 @@ use std::sync::atomic::Ordering::Relaxed;
 /// Reads of sealed replicas map the file if they have at least this many bytes. Shorter reads are
 /// cheaper as a copy.
 const MAP_BYTES: usize = 128 << 10;
+
+/// Ranges of a list are read from the disk together if at most so many bytes lie between them.
+const GAP_BYTES_MAX: u64 = 16 << 10;
 
 /// Whole blocks of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +33,26 @@ pub struct Blocks {
     pub crcs: Vec<u32>,
     /// The bytes, unverified.
     pub data: Bytes,
+}
+
+impl Blocks {
+    /// Those of the blocks that lie in a range of whole blocks, which begins at or after the first.
+    fn part(&self, range: &ReadRange) -> Blocks {
+        let place = |at: u64| at.saturating_sub(self.offset).min(self.data.len() as u64) as usize;
+        let (from, to) = (place(range.offset), place(range.offset.saturating_add(range.len)));
+        Blocks {
+            offset: self.offset + from as u64,
+            length: self.length,
+            crcs: self.crcs[from / BLOCK as usize..to / BLOCK as usize].to_vec(),
+            data: self.data.slice(from..to),
+        }
+    }
+}
+
+/// Whether one read of the disk should cover both ranges.
+pub(crate) fn are_close(range: &ReadRange, next: &ReadRange) -> bool {
+    let gap = next.offset.checked_sub(range.offset.saturating_add(range.len));
+    gap.is_some_and(|gap| gap <= GAP_BYTES_MAX)
 }
 
 /// The whole blocks that a read needs, and the state of the replica when the read began.
@@ -125,6 +149,24 @@ impl Store {
         mark!("store: read failed");
         self.note_bad(&span.replica);
         Err(StoreError::Read(format!("{}/{}: {error}", self.describe(), id.path())))
+    }
+
+    /// [`Store::read`] of ascending ranges of whole blocks, with one read of the disk.
+    pub(crate) fn read_together(
+        &self,
+        id: ReplicaId,
+        ranges: &[ReadRange],
+    ) -> Result<Vec<Blocks>, StoreError> {
+        if let [first, .., last] = ranges
+            && let Ok(all) =
+                self.read(id, first.offset, (last.offset - first.offset).saturating_add(last.len))
+        {
+            mark!("store: close ranges read together");
+            return Ok(ranges.iter().map(|range| all.part(range)).collect());
+        }
+
+        // An error may have come from a gap.
+        ranges.iter().map(|range| self.read(id, range.offset, range.len)).collect()
     }
 
     fn span(&self, id: ReplicaId, offset: u64, len: u64) -> Result<Span, StoreError> {
@@ -227,4 +269,41 @@ fn bad_blocks(file: &dyn DiskFile, id: ReplicaId, at: u64, to: u64) -> Vec<u32> 
     let blocks = data.chunks(BLOCK as usize).enumerate();
     let bad = blocks.filter(|(i, block)| !is_good(*i, block));
     bad.map(|(i, _)| (at / BLOCK) as u32 + i as u32).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn blocks(first: u64, count: u64) -> ReadRange {
+        ReadRange { offset: first * BLOCK, len: count * BLOCK }
+    }
+
+    #[test]
+    fn a_part_has_its_own_blocks_and_ends_with_the_replica() {
+        let data: Vec<u8> = (2..6).flat_map(|block| [block; BLOCK as usize]).collect();
+        let all = Blocks {
+            offset: 2 * BLOCK,
+            length: 6 * BLOCK,
+            crcs: vec![2, 3, 4, 5],
+            data: data.into(),
+        };
+
+        for (range, right) in
+            [(blocks(3, 1), &[3][..]), (blocks(4, 9), &[4, 5]), (blocks(7, 1), &[])]
+        {
+            let part = all.part(&range);
+            let firsts = part.data.chunks(BLOCK as usize).map(|block| u32::from(block[0]));
+            assert_eq!(Vec::from_iter(firsts), right);
+            assert_eq!(part.crcs, right);
+            assert_eq!(part.offset, range.offset.min(all.length));
+        }
+    }
+
+    #[test]
+    fn only_ascending_ranges_with_a_short_gap_are_close() {
+        let firsts = [0, 10, 11, 12, 16, 17, u64::MAX / BLOCK];
+        let close = firsts.map(|first| are_close(&blocks(10, 2), &blocks(first, 1)));
+        assert_eq!(close, [false, false, false, true, true, false, false]);
+    }
 }

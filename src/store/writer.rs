@@ -152,12 +152,13 @@ impl Writer {
     ) -> Result<Vec<Blocks>, StoreError> {
         let read = move |store: &Arc<Store>| {
             let mut call = None;
-            let found = ranges.into_iter().map(|range| {
-                // Each range is a call of its own, or a long list would make the disk seem slow.
+            let found = ranges.chunk_by(crate::read::are_close).map(|close| {
+                // Each read is a call of its own, or a long list would make the disk seem slow.
                 call = Some(store.begin_call());
-                store.read(id, range.offset, range.len)
+                store.read_together(id, close)
             });
-            (found.collect(), call)
+            let found: Result<Vec<_>, _> = found.collect();
+            (found.map(|lists| lists.into_iter().flatten().collect()), call)
         };
         self.in_turn(read).await.0
     }

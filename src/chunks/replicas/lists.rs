@@ -1,8 +1,8 @@
 //! Reads many short ranges of a chunk with few calls, as the scan of an overwritten file needs.
 //!
 //! This is only a shortcut. It returns the blocks that arrive intact and in time, and the reader
-//! fetches the others one by one. So holes, damage, slow links, lost shards and servers that know
-//! no lists need no handling here.
+//! fetches the others one by one. So holes, damage, lost shards and servers that know no lists
+//! need no handling here.
 
 use super::{Info, Queued, Replicas, Site, verifies};
 use bytes::Bytes;

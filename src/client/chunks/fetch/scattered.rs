@@ -36,7 +36,9 @@ impl Fetcher {
 
     fn claim_lists(&self, parts: &[Part]) -> Vec<List<'_>> {
         let mut lists: Vec<List<'_>> = Vec::new();
-        for (chunk, ranges) in self.missing_blocks(parts) {
+        for (chunk, mut ranges) in self.missing_blocks(parts) {
+            // One claimed block must not cost a merged range its place in a list.
+            ranges.retain(|range| !self.is_claimed(chunk, range));
             for range in merged(ranges) {
                 if self.claim(chunk, range.start, range.end).is_some() {
                     continue;
@@ -53,6 +55,12 @@ impl Fetcher {
             }
         }
         lists
+    }
+
+    fn is_claimed(&self, chunk: ChunkId, range: &Range<u64>) -> bool {
+        let under_way = self.under_way.lock();
+        let before = under_way.range((chunk, 0)..(chunk, range.end)).next_back();
+        before.is_some_and(|(_, other)| other.end > range.start)
     }
 
     /// The blocks of short parts that the cache lacks, of the chunks with several such parts.
