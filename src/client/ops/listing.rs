@@ -20,12 +20,16 @@ use mooseng_core::pb::query_result::Result as Found;
 use mooseng_core::pb::{self, Attr, FileKind};
 use mooseng_core::seam::{Mutex, MutexGuard};
 use mooseng_core::{guard, mark, seam, shrunk};
+use mooseng_wire::Direction;
 use std::sync::Arc;
 
 /// `.` and `..` have the offsets 1 and 2. The offset of any other entry is its cookie plus this.
 const DOTS: u64 = 2;
 /// A listing that wants only names reads so many pages at a time after its first.
-const PAGES_AT_ONCE: usize = 8;
+const PAGES_AT_ONCE: usize = 4;
+/// Most names on such a page, and a guess at the bytes of each.
+const PAGE_NAMES: usize = 4096;
+const ENTRY_BYTES: usize = 32;
 
 /// An entry of a listing.
 #[derive(Clone, Debug, PartialEq)]
@@ -395,8 +399,7 @@ impl Client {
     ) -> Result<pb::ReaddirResult, Errno> {
         let mut answer = self.ask_page(ino, cookie, usize::MAX, false).await?;
         let mut first = None;
-        for _ in 1..shrunk!(PAGES_AT_ONCE, 2)
-            .min(self.limits.inodes_cached_max / self.cache.page_entries())
+        for _ in 1..shrunk!(PAGES_AT_ONCE, 2).min(self.limits.inodes_cached_max / self.page_names())
         {
             let Some(Found::Readdir(page)) = &answer.result.result else { break };
             let end = page.entries.last().map(|entry| entry.cookie);
@@ -415,6 +418,15 @@ impl Client {
         first.map_or(page, Ok)
     }
 
+    /// Most entries on a page without attributes.
+    pub(super) fn page_names(&self) -> usize {
+        let mut names = shrunk!(PAGE_NAMES, 2).min(self.limits.inodes_cached_max / 2).max(1);
+        while !self.masters.carries(Direction::In, names * ENTRY_BYTES) {
+            names /= 2;
+        }
+        names
+    }
+
     async fn ask_page(
         &self,
         ino: InodeId,
@@ -422,7 +434,8 @@ impl Client {
         limit: usize,
         with_attrs: bool,
     ) -> Result<Answer, Errno> {
-        let limit = limit.clamp(1, self.cache.page_entries()) as u32;
+        let most = if with_attrs { self.cache.page_entries() } else { self.page_names() };
+        let limit = limit.clamp(1, most) as u32;
         let query = pb::ReaddirQuery { inode: ino.get(), cookie, limit, with_attrs, reads_max: 0 };
         self.loader.ask_nearest(Query::Readdir(query)).await
     }

@@ -7,14 +7,10 @@ use mooseng_core::ids::InodeId;
 use mooseng_core::pb::query::Query;
 use mooseng_core::pb::query_result::Result as Found;
 use mooseng_core::{mark, pb, seam, shrunk};
-use mooseng_wire::Direction;
 
 /// Each lookup that has asked the masters pays for so many pages. So a program that adds a few files to
 /// a huge directory does not read all of it.
 const PAGES_PER_MISS: usize = 4;
-/// Most names on such a page, and a guess at the bytes of each.
-const PAGE_NAMES: usize = 4096;
-const ENTRY_BYTES: usize = 32;
 
 impl Client {
     /// Must be called when the masters have said that a name is absent. If this mount holds the
@@ -42,13 +38,13 @@ impl Client {
         mark!("names read into a filter");
         for _ in 0..shrunk!(PAGES_PER_MISS, 1) {
             let cookie = dir.lock().dir().unfiltered()?;
-            let mut names = shrunk!(PAGE_NAMES, 2);
-            while !self.masters.carries(Direction::In, names * ENTRY_BYTES) {
-                names /= 2;
-            }
             let inode = dir.id.get();
-            let query =
-                pb::ReaddirQuery { inode, cookie, limit: names as u32, ..Default::default() };
+            let query = pb::ReaddirQuery {
+                inode,
+                cookie,
+                limit: self.page_names() as u32,
+                ..Default::default()
+            };
             let found = self.loader.ask(Query::Readdir(query)).await.ok()?.result;
             let Some(Found::Readdir(page)) = found.result else { return None };
             dir.lock().dir().filter_page(cookie, found.dir?.change, &page);
