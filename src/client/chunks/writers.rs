@@ -27,7 +27,7 @@ use mooseng_core::errno::Errno;
 use mooseng_core::ids::{InodeId, NthSession, ServerId};
 use mooseng_core::limits::Limits;
 use mooseng_core::seam::{self, Mono, Mutex};
-use mooseng_core::{guard, mark, maybe, pb};
+use mooseng_core::{fault, guard, mark, maybe, pb};
 use mooseng_wire::{Direction, FIRST_PIECE_BYTES, calls};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -299,12 +299,12 @@ impl Writers {
     /// that the server has stay there, so none is sent again.
     fn leave_slow_port(&self, chunk: &OpenChunk, len: u64) {
         // A short append says nothing about the speed.
-        if len * 2 < FIRST_PIECE_BYTES as u64 {
-            return;
-        }
+        let is_long = len * 2 >= FIRST_PIECE_BYTES as u64;
+        let slow =
+            || self.counts.waits.slow_port(&self.masters.pool, chunk.sites(), &chunk.patience);
+        let mistaken = || chunk.sites().last().filter(|_| fault!("client: port seems slow"));
 
-        let pool = &self.masters.pool;
-        if let Some(server) = self.counts.waits.slow_port(pool, chunk.sites(), &chunk.patience) {
+        if let Some(server) = is_long.then(slow).flatten().or_else(|| Some(mistaken()?.server)) {
             mark!("writer left a slow port");
             self.avoid([&server], AVOIDED_FOR);
             self.retire_if(|chunk| chunk.sites().iter().any(|site| site.server == server));

@@ -18,7 +18,7 @@ use mooseng_core::ids::InodeId;
 use mooseng_core::pb::op::Op;
 use mooseng_core::pb::{self, FileKind};
 use mooseng_core::seam::{self, Mono};
-use mooseng_core::{guard, mark, shrunk};
+use mooseng_core::{fault, guard, mark, shrunk};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -137,7 +137,9 @@ impl Client {
             state.is_held_since_made(now).then_some(state.found_in)
         };
         let dir = parent.and_then(|id| self.cache.table.peek(id));
-        let is_busy = dir.is_some_and(|dir| dir.lock().is_busy_dir(now));
+        let is_busy = dir.is_some_and(|dir| {
+            dir.lock().is_busy_dir(now) || fault!("client: directory seems busy")
+        });
         let me = self.me.upgrade().filter(|_| guard!(BUSY_DIR_RECALLS_EACH_FILE, is_busy));
         let Some(me) = me else { return };
 

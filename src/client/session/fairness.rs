@@ -7,7 +7,7 @@
 
 use mooseng_core::pb::BatchReply;
 use mooseng_core::seam::Mono;
-use mooseng_core::{guard, mark};
+use mooseng_core::{fault, guard, mark};
 use std::time::Duration;
 
 /// The queue stays short for this long after another program has waited.
@@ -57,7 +57,8 @@ impl Fairness {
         let recent = self.round_trip.filter(|(_, at)| now.since(*at) < YIELDS_FOR);
         let most = recent.map_or(0, |(time, _)| time.as_micros() / TIME_PER_OPERATION.as_micros())
             as usize;
-        let yields = now < self.yields_until && queued >= most.max(OPERATIONS_MIN);
+        let is_storm = || queued >= most.max(OPERATIONS_MIN) || fault!("client: taken for a storm");
+        let yields = now < self.yields_until && is_storm();
         if yields {
             mark!("storm yields to other programs");
         }

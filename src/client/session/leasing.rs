@@ -51,7 +51,7 @@ impl Session {
     /// That takes shares: only they tell other mounts that the file is held.
     pub fn hold_for_closes(self: &Arc<Session>, inode: &Inode) {
         if inode.lock().is_own() && self.cache.shares.are_granted() {
-            self.request_lease(self.writing(), inode, || false);
+            self.request_lease_if_busy(self.writing(), inode, || false);
         }
     }
 
@@ -80,7 +80,7 @@ impl Session {
     }
 
     /// Requests the lease of a file if this mount keeps using it, or if it is wanted `at_once`.
-    pub(super) fn request_lease(
+    pub(super) fn request_lease_if_busy(
         self: &Arc<Session>,
         session: NthSession,
         inode: &Inode,

@@ -200,7 +200,9 @@ impl Session {
     /// locking it.
     pub fn hold_for_locks(self: &Arc<Session>, session: NthSession, inode: &Inode) {
         if self.masters_have(Feature::LocalLocks) {
-            self.request_lease(session, inode, || fault!("client: lease wanted for one lock"));
+            self.request_lease_if_busy(session, inode, || {
+                fault!("client: lease wanted for one lock")
+            });
         }
     }
 }
