@@ -11,7 +11,9 @@ for program in mooseng mooseng-master mooseng-chunkserver mooseng-mount; do
     [[ -x $binaries/$program ]] || { echo "$binaries has no $program: run cargo build --release" >&2; exit 1; }
 done
 # The namespaces of common.sh have no network, so the packages come first.
-packages=(fuse3 gcc iproute2 libfuse3-dev moosefs-{chunkserver,client,master} pkg-config python3 rsync)
+packages=(fuse3 gcc iproute2 libfuse3-dev pkg-config python3 rsync)
+# A MooseFS in PATH is preferred, because Debian 12 has only version 3.
+type -p mfsmaster > /dev/null || packages+=(moosefs-{chunkserver,client,master})
 [ $$ = 1 ] || "$(dirname "$0")/../.ci/install" "${packages[@]}"
 . "$(dirname "$0")/common.sh"
 

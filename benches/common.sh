@@ -82,26 +82,43 @@ passthrough() {
     (ulimit -n "$(ulimit -Hn)" && ./passthrough_ll -o "source=$WORK/$1.behind" "$1")
 }
 
+# moosefs_settings NAME LINE...: writes the settings of a daemon of MooseFS.
+moosefs_settings() {
+    mkdir -p mfs/$1
+    # Its programs would otherwise take the highest priority, and so the processors from the measuring program.
+    printf '%s\n' WORKING_{USER,GROUP}=root NICE_LEVEL=0 DISABLE_OOM_KILLER=0 "DATA_PATH=$WORK/mfs/$1" "${@:2}" > mfs/$1.cfg
+}
+
+# moosefs_master ADDRESS [PREFIX]: starts its master. The prefix chooses the machine.
+moosefs_master() {
+    moosefs_settings master "EXPORTS_FILENAME=$WORK/mfs/exports" MATO{ML,CS,CL}_LISTEN_HOST=$1 \
+        MATOML_LISTEN_PORT=8419 MATOCS_LISTEN_PORT=8420 MATOCL_LISTEN_PORT=8421
+    printf 'MFSM NEW' > mfs/master/metadata.mfs
+    echo "* / rw,admin,alldirs,maproot=0:0" > mfs/exports
+    "${@:2}" mfsmaster -c mfs/master.cfg start
+}
+
+# moosefs_chunkserver NUMBER MASTER ADDRESS [PREFIX]
+moosefs_chunkserver() {
+    moosefs_settings $1 "HDD_CONF_FILENAME=$WORK/mfs/$1/disks" MASTER_HOST=$2 MASTER_PORT=8420 \
+        CSSERV_LISTEN_HOST=$3 CSSERV_LISTEN_PORT=$((8430 + $1))
+    mkdir mfs/$1/disk && echo "$WORK/mfs/$1/disk" > mfs/$1/disks
+    "${@:4}" mfschunkserver -c mfs/$1.cfg start
+}
+
+# moosefs_has_two_copies MOUNT: waits until new files get two copies.
+moosefs_has_two_copies() { soon "echo x > $1/probe && mfsfileinfo $1/probe | grep 'copy 2' || { rm $1/probe; false; }"; }
+
 # moosefs NAME...: starts one master and three chunkservers of MooseFS, and mounts them on new directories.
 moosefs() {
     # MooseFS refuses loopback addresses.
     local address=10.0.0.1 n
     ip address add $address/32 dev lo
-    mkdir -p mfs/{master,{1,2,3}/disk} "$@"
-    # Its programs would otherwise take the highest priority, and so the processors from the measuring program.
-    settings() { printf '%s\n' WORKING_{USER,GROUP}=root NICE_LEVEL=0 DISABLE_OOM_KILLER=0 "DATA_PATH=$WORK/mfs/$1" "${@:2}" > mfs/$1.cfg; }
-    printf 'MFSM NEW' > mfs/master/metadata.mfs
-    echo "* / rw,admin,alldirs,maproot=0:0" > mfs/exports
-    settings master "EXPORTS_FILENAME=$WORK/mfs/exports" MATO{ML,CS,CL}_LISTEN_HOST=$address \
-        MATOML_LISTEN_PORT=8419 MATOCS_LISTEN_PORT=8420 MATOCL_LISTEN_PORT=8421
-    mfsmaster -c mfs/master.cfg start
-    for n in 1 2 3; do
-        echo "$WORK/mfs/$n/disk" > mfs/$n/disks
-        settings $n "HDD_CONF_FILENAME=$WORK/mfs/$n/disks" {MASTER,CSSERV_LISTEN}_HOST=$address MASTER_PORT=8420 CSSERV_LISTEN_PORT=843$n
-        mfschunkserver -c mfs/$n.cfg start
-    done
+    moosefs_master $address
+    for n in 1 2 3; do moosefs_chunkserver $n $address $address; done
+    mkdir -p "$@"
     for n; do mfsmount $n -H $address -P 8421 -o mfsnice=0; done
-    soon "echo x > $1/probe && mfsfileinfo $1/probe | grep 'copy 2' || { rm $1/probe; false; }"
+    moosefs_has_two_copies $1
 }
 
 # median: of the numbers in the lines of its input.
