@@ -391,10 +391,8 @@ def ior(system: System) -> Rows:
     # MooseFS refuses some of the ranks if all create the file at once.
     with system.mounts() as (top,):
         write(top / "file")
-    report = on_four_mounts(
-        system,
-        "ior -C -Q 1 -E -g -e -w -r -R -G 1 -t 47008 -b 47008 -s 1000 -o file -O summaryFormat=JSON",
-    )
+    load = "-C -Q 1 -E -g -e -w -r -R -G 1 -t 47008 -b 47008 -s 1000"
+    report = on_four_mounts(system, f"ior {load} -o file -O summaryFormat=JSON")
     for phase in json.loads(report[report.index("{") :])["summary"]:
         yield f"ior-hard, {phase['operation']}, ms per MiB", 1000 / phase["bwMeanMIB"]
 

@@ -4,7 +4,7 @@
 use super::strides::Stride;
 use mooseng_core::seam::{self, Mono, Mutex};
 use mooseng_core::{fault, guard};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 /// Sequential readers are counted in periods of this length.
@@ -15,6 +15,10 @@ const GROWTH: u64 = 8;
 /// A run that begins inside a file is often one record. The client reads ahead at most this part of
 /// what the program has read of it.
 const INNER_RUN_DIVISOR: u64 = 4;
+
+/// A short gap does not count as skipped, because its bytes cost less than a call. It has at most 2.5
+/// times the length of the next read, within these bounds.
+const SHORT_GAP_BYTES: RangeInclusive<u64> = 4 << 10..=32 << 10;
 
 /// Counts the open files that are read sequentially, and divides the memory for read-ahead among
 /// them. If they read ahead more bytes than the cache holds, bytes would be evicted before their
@@ -96,7 +100,9 @@ impl Run {
     fn add(&mut self, off: u64, len: u64, window: u64) {
         // A late read fills a gap that an earlier one has left.
         let filled = self.next.saturating_sub(off).min(len);
-        self.skipped = (self.skipped + off.saturating_sub(self.next)).saturating_sub(filled);
+        let short_gap = (len * 5 / 2).clamp(*SHORT_GAP_BYTES.start(), *SHORT_GAP_BYTES.end());
+        let gap = off.saturating_sub(self.next).saturating_sub(short_gap);
+        self.skipped = (self.skipped + gap).saturating_sub(filled);
         self.used += len;
         if self.used + self.skipped > window * 2 {
             self.used /= 2;
@@ -241,6 +247,13 @@ mod tests {
 
         let wasted = read_ahead_for(&mut ahead, (1024..2048).map(|nth| nth << 20), 64 << 10);
         assert!(wasted <= W, "{wasted} bytes");
+    }
+
+    #[test]
+    fn dense_reads_with_short_gaps_are_read_ahead() {
+        let pairs = (0..1000).flat_map(|nth| [nth * 5, nth * 5 + 1]).map(|page| page << 12);
+        let fetched = read_ahead_for(&mut ReadAhead::default(), pairs, 4096);
+        assert!(fetched >= 4900 << 12, "{fetched} bytes");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::cache::validity::Fact;
 use bytes::Bytes;
 use mooseng_core::ids::InodeId;
 use mooseng_core::seam::{self, Mono};
-use mooseng_core::{guard, mark};
+use mooseng_core::{guard, mark, shrunk};
 use std::time::Duration;
 
 /// A walk ends after a pause of this length.
@@ -17,8 +17,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const LEASES_PER_CHANGE: usize = 2;
 /// Most leases that are requested together.
 const LEASES_MAX: usize = 128;
-/// Searching so many names of a directory takes a small part of the time of a commit.
-const NAMES_PER_CHANGE: usize = 1024;
+/// Fewer changes in a row take no leases, which would make other mounts depend on this one.
+const CHANGES_MIN: usize = 16;
+/// Each change pays for searching so many names, which takes a small part of a commit's time.
+const NAMES_PER_CHANGE: usize = 512;
 
 /// The latest changes of files on this mount.
 #[derive(Debug, Default)]
@@ -27,22 +29,24 @@ pub struct TreeWalk {
     last_at: Mono,
     /// How many leases the client may request.
     credit: usize,
-    /// How many changes earn no credit, because the last search for files was in vain.
-    debt: usize,
+    /// How many changes must come before the next search for files.
+    changes_due: usize,
 }
 
 impl TreeWalk {
-    fn step(&mut self, file: InodeId, now: Mono) {
-        if now.since(self.last_at) > PAUSE_MAX {
+    /// Records a change, and returns how many leases the client may request now.
+    fn step(&mut self, file: InodeId, now: Mono) -> usize {
+        if self.last_file == InodeId::default() || now.since(self.last_at) > PAUSE_MAX {
             self.credit = 0;
-            self.debt = 0;
-        } else if self.debt > 0 {
-            self.debt -= 1;
+            self.changes_due = shrunk!(CHANGES_MIN, 2) - 1;
         } else if file != self.last_file {
             self.credit = (self.credit + LEASES_PER_CHANGE).min(LEASES_MAX);
+            self.changes_due = self.changes_due.saturating_sub(1);
         }
+
         self.last_file = file;
         self.last_at = now;
+        if self.changes_due == 0 { self.credit } else { 0 }
     }
 }
 
@@ -61,11 +65,7 @@ impl Client {
     /// masters, it takes the requests for the leases of the next files along.
     pub(super) fn walk_past(&self, inode: &Inode, waits: bool) {
         let now = seam::now();
-        let credit = {
-            let mut walk = self.walk.lock();
-            walk.step(inode.id, now);
-            walk.credit
-        };
+        let credit = self.walk.lock().step(inode.id, now);
 
         let leases = &self.session.leases;
         let has_room = credit > 0 && leases.may_grow() && !leases.is_crowded();
@@ -96,6 +96,8 @@ impl Client {
             (is_held, names.len(), first_by_inode(later.collect(), most))
         };
 
+        self.walk.lock().changes_due = searched / NAMES_PER_CHANGE;
+
         let mut files = Vec::new();
         for (name, id) in next {
             let Some(file) = self.cache.table.peek(id) else { continue };
@@ -107,9 +109,6 @@ impl Client {
             }
         }
         if files.is_empty() {
-            let mut walk = self.walk.lock();
-            walk.debt = searched / NAMES_PER_CHANGE;
-            walk.credit = if walk.debt > 0 { 0 } else { walk.credit };
             return 0;
         }
 
@@ -127,4 +126,18 @@ fn first_by_inode(mut files: Vec<(&Bytes, InodeId)>, count: usize) -> Vec<(Bytes
         files.truncate(count);
     }
     files.into_iter().map(|(name, id)| (name.clone(), id)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_many_changes_in_a_row_earn_leases() {
+        let mut walk = TreeWalk::default();
+        for now in [Mono(1), Mono(1) + PAUSE_MAX * 2] {
+            let mut credits = (1..).map(|file| walk.step(InodeId(file), now));
+            assert_eq!(credits.position(|credit| credit > 0), Some(CHANGES_MIN - 1));
+        }
+    }
 }

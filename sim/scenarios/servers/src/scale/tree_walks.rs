@@ -33,8 +33,8 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 const DIRS: u64 = 4;
-const FILES: u64 = 12;
-const WALKS: u64 = 16;
+const FILES: u64 = 40;
+const WALKS: u64 = 12;
 
 async fn run(seed: u64) {
     let day = kernels_day(seed).await;
