@@ -257,11 +257,15 @@ pub struct FileReader {
 impl FileReader {
     /// As [`File::read_at`].
     pub async fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.prepare(offset).await?;
+        refuse_if(i64::try_from(offset).is_err(), Errno::EINVAL)?;
+        self.open.connection.changed(self.open.inode).await;
         let mut filled = 0;
         for part in buffer.chunks_mut(shrunk!(PIECE_BYTES, 4096)) {
-            let pieces = self.step(part.len(), offset + filled as u64).await?;
+            let step =
+                self.caller.runs(read(self.open.clone(), offset + filled as u64, part.len()));
             let mut rest = ReadBuf::new(part);
+            let client = self.open.client();
+            let pieces = client.logged("read", self.open.inode, client.detached(step)).await?;
             pieces.iter().for_each(|piece| rest.put_slice(piece));
             filled += rest.filled().len();
             if rest.remaining() > 0 {
@@ -269,25 +273,6 @@ impl FileReader {
             }
         }
         Ok(filled)
-    }
-
-    /// **Internal:** a short read that returns the client's own buffers instead of copying them.
-    #[doc(hidden)]
-    pub async fn read_pieces(&self, len: usize, offset: u64) -> io::Result<Vec<Bytes>> {
-        self.prepare(offset).await?;
-        self.step(len, offset).await
-    }
-
-    async fn prepare(&self, offset: u64) -> io::Result<()> {
-        refuse_if(i64::try_from(offset).is_err(), Errno::EINVAL)?;
-        self.open.connection.changed(self.open.inode).await;
-        Ok(())
-    }
-
-    async fn step(&self, len: usize, offset: u64) -> io::Result<Vec<Bytes>> {
-        let client = self.open.client();
-        let step = self.caller.runs(read(self.open.clone(), offset, len));
-        Ok(client.logged("read", self.open.inode, client.detached(step)).await?)
     }
 }
 

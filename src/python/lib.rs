@@ -9,7 +9,6 @@ mod forks;
 mod forward;
 mod process;
 mod session;
-mod slices;
 mod stat;
 mod watch;
 

@@ -3,12 +3,10 @@
 use crate::errors::os_error;
 use crate::file::{Access, OpenFile, read_bytes};
 use crate::process::{Local, wait, wait_in_drop};
-use crate::slices::{self, Opened, Slice};
 use crate::stat::{Stat, nanoseconds, stat};
 use crate::watch::Watcher;
-use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use mooseng::fs::{Caller, ConnectOptions, Filesystem, OpenOptions};
+use mooseng::fs::{Caller, ConnectOptions, FileReader, Filesystem, OpenOptions};
 use mooseng_core::pb::Credential;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -25,6 +23,10 @@ use tokio::sync::RwLock;
 const READS_AT_ONCE: usize = 64;
 /// The umask of calls that create nothing.
 const NO_UMASK: u32 = 0;
+
+/// The bytes of a file from a start to an end. As in Python's slices, a negative number counts from
+/// the end of the file.
+type Slice = (PathBuf, Option<i64>, Option<i64>);
 
 #[pyclass(frozen, module = "mooseng._native")]
 pub struct Session {
@@ -48,6 +50,29 @@ impl Drop for Session {
 #[pyfunction]
 pub fn credential_key(text: &[u8]) -> Option<Vec<u8>> {
     crate::forks::inside(|| Some(Credential::from_text(text).ok()?.key().to_vec()))
+}
+
+/// Opens the file of a slice. Also returns the slice's offset and length.
+async fn open_slice(
+    files: &Filesystem,
+    (path, start, end): &Slice,
+) -> io::Result<(FileReader, u64, usize)> {
+    let mut file = files.open(path).await?;
+    let size = file.metadata().await?.len();
+    let place = |at: i64| u64::try_from(at).unwrap_or(size.saturating_add_signed(at)).min(size);
+    let offset = start.map_or(0, place);
+    let len = end.map_or(size, place).saturating_sub(offset);
+    Ok((file.reader(), offset, len.try_into().unwrap_or(usize::MAX)))
+}
+
+async fn read_slice(files: &Filesystem, slice: Slice) -> io::Result<Vec<u8>> {
+    let (file, offset, len) = open_slice(files, &slice).await?;
+    let mut bytes = Vec::new();
+    bytes.try_reserve_exact(len)?;
+    bytes.resize(len, 0);
+    let filled = file.read_at(&mut bytes, offset).await?;
+    bytes.truncate(filled);
+    Ok(bytes)
 }
 
 /// Succeeds also if the caller may not make this change.
@@ -142,31 +167,26 @@ impl Session {
 
     fn read<'py>(&self, py: Python<'py>, slice: Slice) -> PyResult<Bound<'py, PyBytes>> {
         let (path, start, end) = slice;
-        let found = self.call(py, [path.clone()], NO_UMASK, async move |files, [path]| {
-            slices::open(&files, &(path, start, end)).await
-        })?;
-
-        match found {
-            Opened::Short(pieces) => slices::to_bytes(py, &pieces),
-            Opened::Long { file, offset, len } => {
-                read_bytes(py, Local::new(file)?, len, offset, &path)
-            }
-        }
+        let (file, offset, len) =
+            self.call(py, [path.clone()], NO_UMASK, async move |files, [path]| {
+                open_slice(&files, &(path, start, end)).await
+            })?;
+        read_bytes(py, Local::new(file)?, len, offset, &path)
     }
 
     /// For each slice its bytes, or the exception.
     fn read_many(&self, py: Python<'_>, slices: Vec<Slice>) -> PyResult<Vec<Py<PyAny>>> {
         let wanted = slices.clone();
         let all = self.call(py, [], NO_UMASK, async |files, []| {
-            let reads = stream::iter(wanted).map(|slice| slices::read(&files, slice));
+            let reads = stream::iter(wanted).map(|slice| read_slice(&files, slice));
             Ok(reads.buffered(READS_AT_ONCE).collect::<Vec<_>>().await)
         })?;
 
-        let object = |(read, slice): (io::Result<Vec<Bytes>>, &Slice)| match read {
-            Ok(pieces) => Ok(slices::to_bytes(py, &pieces)?.into_any().unbind()),
-            Err(error) => Ok(os_error(&error, &[&slice.0]).into_value(py).into_any()),
+        let object = |(read, slice): (io::Result<Vec<u8>>, &Slice)| match read {
+            Ok(bytes) => PyBytes::new(py, &bytes).into_any().unbind(),
+            Err(error) => os_error(&error, &[&slice.0]).into_value(py).into_any(),
         };
-        all.into_iter().zip(&slices).map(object).collect()
+        Ok(all.into_iter().zip(&slices).map(object).collect())
     }
 
     fn stat(&self, py: Python<'_>, path: PathBuf) -> PyResult<Stat> {
