@@ -224,6 +224,18 @@ impl OwnedFile {
 
 impl Drop for OwnedFile {
     fn drop(&mut self) {
-        let _ = self.connection.dropped.send(self.handle);
+        let (client, handle) = (&self.connection.client, self.handle);
+        if client.handles.get(handle).is_ok_and(|open| open.writable()) {
+            let _ = self.connection.dropped.send(handle);
+            return;
+        }
+
+        // Closing a reader hardly ever waits, and takes less time than waking another thread. The
+        // clone keeps the session open meanwhile.
+        let connection = self.connection.clone();
+        client.runtime.spawn_eager(async move {
+            connection.client.release(handle).await;
+            drop(connection);
+        });
     }
 }
