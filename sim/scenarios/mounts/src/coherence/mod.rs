@@ -45,6 +45,7 @@ pub static SUBJECT: Subject = Subject {
         programs::GROWING,
         conformance::SCENARIO,
         locks::SCENARIO,
+        locks::before_notice::SCENARIO,
         locks::closes::SCENARIO,
         leases::SCENARIO,
         holder_cut_off::SCENARIO,

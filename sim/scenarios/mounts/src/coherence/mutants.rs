@@ -36,7 +36,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "a program whose lock ended with its session goes on writing to the file";
     LOCK_KEEPS_STALE_CACHE in [locks 20]:
         "a program that gets a lock reads what the kernel had cached before";
-    LOCK_OVERTAKES_NOTICE in [locks 20]:
+    LOCK_OVERTAKES_NOTICE in [lock_before_notice 2]:
         "a mount that gets a lock trusts its share although the last owner's notice is under way";
     UNLOCK_BEFORE_COMMIT in [locks 20]:
         "a lock ends before the data that was written under it is committed";

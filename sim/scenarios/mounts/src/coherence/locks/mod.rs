@@ -12,6 +12,7 @@
 //! Not checked: locks on directories, which the kernel handles locally; masters that do not support
 //! locks yet.
 
+pub mod before_notice;
 pub mod closes;
 mod numbers;
 mod program;
