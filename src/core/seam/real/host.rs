@@ -1,8 +1,8 @@
 //! What the kernel tells about this machine's users, sockets and addresses.
 
-#![expect(clippy::disallowed_methods, reason = "the seam itself")]
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the seam itself")]
 
-use std::io;
+use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
@@ -55,8 +55,10 @@ fn serials(device: &Path) -> Vec<String> {
 /// The user whose socket on this machine is connected from `peer` to `local`.
 pub fn tcp_peer_user(peer: SocketAddr, local: SocketAddr) -> Option<u32> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].into_iter();
-    let mut tables = tables.filter_map(|path| std::fs::read_to_string(path).ok());
-    tables.find_map(|table| table.lines().find_map(|line| user_in(line, peer, local)))
+    // On a machine with many sockets a table has megabytes, so it is read line by line.
+    let tables = tables.filter_map(|path| std::fs::File::open(path).ok());
+    let mut lines = tables.flat_map(|table| BufReader::new(table).lines().map_while(Result::ok));
+    lines.find_map(|line| user_in(&line, peer, local))
 }
 
 fn user_in(line: &str, peer: SocketAddr, local: SocketAddr) -> Option<u32> {
