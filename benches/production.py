@@ -1,7 +1,6 @@
 """The loads of production.sh. Each yields rows of a title and a value; the title names the unit."""
 
 import fcntl
-import json
 import mmap
 import os
 import random
@@ -392,9 +391,13 @@ def ior(system: System) -> Rows:
     with system.mounts() as (top,):
         write(top / "file")
     load = "-C -Q 1 -E -g -e -w -r -R -G 1 -t 47008 -b 47008 -s 1000"
-    report = on_four_mounts(system, f"ior {load} -o file -O summaryFormat=JSON")
-    for phase in json.loads(report[report.index("{") :])["summary"]:
-        yield f"ior-hard, {phase['operation']}, ms per MiB", 1000 / phase["bwMeanMIB"]
+    report = on_four_mounts(system, f"ior {load} -o file")
+    for line in report.splitlines():
+        if "WARNING" in line and "exists already" not in line:
+            print(f"{TITLES[system.name]}: {line}", file=sys.stderr)
+
+    for phase, rate in dict(re.findall(r"^(write|read) +([\d.]+)", report, re.MULTILINE)).items():
+        yield f"ior-hard, {phase}, ms per MiB", 1000 / float(rate)
 
 
 def mdtest(system: System) -> Rows:
