@@ -16,6 +16,9 @@ from ._watch import Watch
 if TYPE_CHECKING:
     from _typeshed import OpenBinaryMode, OpenTextMode, ReadableBuffer
 
+# The errors of a path that certainly names no file.
+LEADS_NOWHERE = errno.ENOENT, errno.ENOTDIR, errno.ELOOP
+
 Path: TypeAlias = str | bytes | os.PathLike[str] | os.PathLike[bytes]
 Range: TypeAlias = tuple[Path, int | None, int | None]
 
@@ -215,7 +218,9 @@ class Filesystem:
         """Return whether the path exists. Raise OSError if that is unknown."""
         try:
             self.stat(path)
-        except (FileNotFoundError, NotADirectoryError):
+        except OSError as error:
+            if error.errno not in LEADS_NOWHERE:
+                raise
             return False
         return True
 

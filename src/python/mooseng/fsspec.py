@@ -25,7 +25,7 @@ from fsspec.utils import stringify_path
 
 from . import _credentials
 from ._file import Writer, os_error
-from ._filesystem import CACHE_BYTES, CACHED_INODES, Filesystem, Path, settings
+from ._filesystem import CACHE_BYTES, CACHED_INODES, LEADS_NOWHERE, Filesystem, Path, settings
 from ._moving import DRAFT_PREFIX, move
 from ._sessions import shared_connection
 from ._transactions import Transaction, Transactions
@@ -237,13 +237,17 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
     def _own_mode(self, path: str) -> int | None:
         try:
             return self.files.stat(path, follow_symlinks=False).st_mode
-        except (FileNotFoundError, NotADirectoryError):
+        except OSError as error:
+            if error.errno not in LEADS_NOWHERE:
+                raise
             return None
 
     def _type(self, path: str) -> str | None:
         try:
             return str(self.info(path)["type"])
-        except (FileNotFoundError, NotADirectoryError):
+        except OSError as error:
+            if error.errno not in LEADS_NOWHERE:
+                raise
             return None
 
     def created(self, path: str) -> datetime.datetime:

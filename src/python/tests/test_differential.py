@@ -7,6 +7,7 @@ comparison is one of the differences that docs/guide/python.md lists.
 import contextlib
 import dataclasses
 import errno
+import gc
 import itertools
 import os
 import random
@@ -94,6 +95,11 @@ class Side:
     def names(self, paths: list[str]) -> list[str]:
         return sorted(path.removeprefix(self.top) for path in paths)
 
+    def make_parents(self, name: str) -> None:
+        """The local back end of 2024 lacks this step of its later versions in some calls."""
+        if self.fs.protocol != "mooseng":
+            self.fs.makedirs(os.path.dirname(self.at(name)), exist_ok=True)
+
     def ask(self, method: str, name: str) -> Any:
         return getattr(self.fs, method)(self.at(name))
 
@@ -119,6 +125,8 @@ class Side:
         self.fs.put_file(str(self.local), self.at(name))
 
     def write(self, name: str, size: int, mode: str, raises: bool) -> None:
+        if mode in ("ab", "xb"):
+            self.make_parents(name)
         with self.fs.open(self.at(name), mode) as file:
             file.write(content(size))
             if raises:
@@ -146,6 +154,7 @@ class Side:
         self.fs.cp_file(self.at(source), self.at(target))
 
     def mv(self, source: str, slash: str, target: str) -> None:
+        self.make_parents(target)
         self.fs.mv(self.at(source) + slash, self.at(target))
 
     def link(self, source: str, name: str, is_hard: bool) -> None:
@@ -287,6 +296,13 @@ def test_a_pattern_moves_what_it_would_copy(
         assert tree(ours.mount) == tree(right.mount)
 
 
+@pytest.mark.parametrize("name", ["loop", "loop/below"])
+def test_a_loop_of_links_leads_to_no_file(fs: Any, urls: Export, name: str) -> None:
+    os.symlink("loop", urls.mount / "loop")
+    assert not (fs.exists(name) or fs.isdir(name) or fs.isfile(name))
+    assert fs.lexists(name) == (name == "loop")
+
+
 # Open files
 
 LENGTHS = st.sampled_from([0, 1, 100, 5000, 300_000, 5 << 20])
@@ -349,12 +365,15 @@ def test_a_file_agrees_with_the_built_in_one(
 @contextlib.contextmanager
 def alarm(microseconds: int, handler: Callable[[], None]) -> Iterator[None]:
     before = signal.signal(signal.SIGALRM, lambda *_: handler())
+    # Hypothesis has a callback for each collection, which would swallow the handler's exception.
+    gc.disable()
     try:
         signal.setitimer(signal.ITIMER_REAL, microseconds / 10**6)
         yield
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, before)
+        gc.enable()
 
 
 def interrupt() -> None:
