@@ -36,6 +36,8 @@ const SECOND_ATTEMPT_MAX: Duration = Duration::from_secs(10);
 const KNOWN_CALL_MAX: Duration = Duration::from_secs(3600);
 /// Expired entries of [`Callers`] are removed only when there are at least this many entries.
 const ENTRIES_BEFORE_CLEANUP: usize = 256;
+/// Most parents that are followed. Outdated names could form a cycle.
+const DEPTH_MAX: usize = 64;
 
 /// The system call that a request belongs to.
 #[derive(Clone, Copy, Debug)]
@@ -73,6 +75,8 @@ impl Frontend {
             0 => self.callers.unnumbered.attempt(kind, ino),
             thread => self.callers.attempt(thread, kind),
         };
+        tracing::trace!(caller.thread, ?kind, %ino, ?attempt, "request of the kernel");
+
         // The kernel names root for its own requests. Only `begin_write` can tell whether a write is one.
         let is_unknown = matches!(kind, Kind::Release | Kind::Releasedir | Kind::Write);
         let actor = if is_unknown { Actor::default() } else { self.count_for(caller) };
@@ -115,7 +119,7 @@ impl Frontend {
                 Err(self.failed(call, Errno::ESTALE))
             }
             done => {
-                self.callers.ended(call.caller.thread, call.kind);
+                self.answered(call);
                 done
             }
         }
@@ -158,25 +162,43 @@ impl Frontend {
             Errno::ESTALE => {
                 let is_repeated = call.attempt == Attempt::First && call.handle.is_none();
                 let name = self.view.latest_name(call.ino).filter(|_| is_repeated);
-                self.callers.expect_repeat(thread, call.kind, name.map(|(_, name)| name));
+                self.callers.expect_repeat(thread, call.kind, name);
             }
             Errno::ENOENT if call.kind == Kind::Lookup => {
                 self.callers.found_nothing(thread, call.ino, name.map_or(b"", |(_, name)| name));
             }
+            // A directory has no ACL.
+            Errno::ENODATA => self.answered(call),
             _ => self.callers.ended(thread, call.kind),
         }
         answer
     }
 
+    /// Records an answer after which the kernel may continue to walk a path.
+    ///
+    /// A repeated call checks and searches each directory above the stale name. These requests look
+    /// like the one that got ESTALE, but cannot end the call, because it has not reached that name.
+    fn answered(&self, call: Call) {
+        let thread = call.caller.thread;
+        let parent = |dir: &InodeId| Some(self.view.name_of(*dir)?.0);
+        let above = std::iter::successors(self.callers.stale_directory(thread), parent);
+        let is_on_the_way = above.take(DEPTH_MAX).any(|dir| dir == call.ino);
+
+        if guard!(CHECK_OF_PARENT_ENDS_REPEAT, is_on_the_way) && precedes_call(call.kind) {
+            self.callers.goes_on(thread, call.kind);
+        } else {
+            self.callers.ended(thread, call.kind);
+        }
+    }
+
     /// The path by which programs have reached an inode, as far as it is cached, and then `last`.
     fn path_for_log(&self, ino: InodeId, last: &[u8]) -> String {
-        const NAMES_MAX: usize = 64;
         let name_of = |ino| {
             let cached = || self.client.cache.table.peek(ino)?.lock().name.as_deref().cloned();
             self.view.name_of(ino).or_else(cached)
         };
         let way_up = std::iter::successors(name_of(ino), |(parent, _)| name_of(*parent));
-        let mut names = Vec::from_iter(way_up.take(NAMES_MAX).map(|(_, name)| name));
+        let mut names = Vec::from_iter(way_up.take(DEPTH_MAX).map(|(_, name)| name));
         names.reverse();
         names.extend((!last.is_empty()).then(|| Bytes::copy_from_slice(last)));
 
@@ -237,7 +259,7 @@ struct Retry {
     /// The request that got ESTALE.
     kind: Kind,
     /// The name that led to that request's inode, until the thread looks it up again.
-    stale_name: Option<Bytes>,
+    stale_name: Option<Name>,
     /// If the thread is in a rename, it has got the source since then.
     began: Mono,
     /// When the request got ESTALE, or the end of the latest wait for the masters.
@@ -283,6 +305,14 @@ impl Retry {
     fn is_slow(&self) -> bool {
         now().since(self.asked) > unnumbered::REPEATED_WITHIN
     }
+
+    /// The second attempt continues after the answer to this request.
+    fn goes_on(&mut self, kind: Kind) {
+        if self.is_slow() {
+            self.since = now();
+        }
+        self.absent.take_if(|_| kind == Kind::Lookup);
+    }
 }
 
 /// The threads whose system call the kernel repeats after ESTALE.
@@ -322,8 +352,14 @@ impl Callers {
     pub(super) fn take_repeat(&self, call: Call, name: &[u8]) -> Option<Repeat> {
         let mut retries = (call.attempt == Attempt::Second).then(|| self.retries.lock())?;
         let retry = retries.get_mut(&call.caller.thread)?;
-        retry.stale_name.take_if(|stale| stale == name)?;
+        retry.stale_name.take_if(|(_, stale)| stale == name)?;
         Some(Repeat { after: retry.kind, began: retry.began })
+    }
+
+    /// The directory of the name that the thread's repeated call has not looked up yet.
+    fn stale_directory(&self, thread: u32) -> Option<InodeId> {
+        let retries = self.any_retries().then(|| self.retries.lock())?;
+        Some(retries.get(&thread)?.stale_name.as_ref()?.0)
     }
 
     /// Records that the thread is known not to be between the two lookups of a rename.
@@ -379,7 +415,7 @@ impl Callers {
     }
 
     /// A request of the caller gets ESTALE, so the kernel will repeat its system call.
-    fn expect_repeat(&self, caller: u32, kind: Kind, stale_name: Option<Bytes>) {
+    fn expect_repeat(&self, caller: u32, kind: Kind, stale_name: Option<Name>) {
         if precedes_call(kind) {
             self.fresh_paths.begin(caller);
         }
@@ -418,8 +454,15 @@ impl Callers {
             all.remove(&caller);
             self.count.store(all.len(), Relaxed);
         } else if let Some(retry) = all.get_mut(&caller) {
-            retry.since = if retry.is_slow() { now() } else { retry.since };
-            retry.absent.take_if(|_| kind == Kind::Lookup);
+            retry.goes_on(kind);
+        }
+    }
+
+    /// A request of the caller gets an answer that certainly does not end the system call.
+    fn goes_on(&self, caller: u32, kind: Kind) {
+        self.fresh_paths.goes_on(caller);
+        if let Some(retry) = self.retries.lock().get_mut(&caller) {
+            retry.goes_on(kind);
         }
     }
 }

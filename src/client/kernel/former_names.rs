@@ -103,6 +103,12 @@ impl Frontend {
             return None;
         }
 
+        tracing::trace!(
+            attr.inode,
+            ?former,
+            is_repeat = repeat.is_some(),
+            "inode has former names"
+        );
         let times = self.view.times_of(InodeId(attr.inode), &former);
         let expired = self.expire_names(attr, former, is_target);
         let is_repeat = repeat.is_some_and(|it| !it.may_hold(attr.kind(), times.given));
@@ -162,9 +168,7 @@ impl Frontend {
         let may_be_links = attr.has_hard_links() && is_target == Some(false);
         names.retain(|name| self.view.begin_expiry(ino, name) || is_target.is_none());
         let tasks = Vec::from_iter(names.into_iter().map(|name| {
-            let is_replaced = self.client.cache.hint(name.0, &name.1).is_some_and(|other| {
-                other.id != ino && self.view.latest_name(other.id).as_ref() == Some(&name)
-            });
+            let is_replaced = self.given_as(&name).is_some_and(|other| other != ino);
             let (view, revoker) = (self.view.clone(), self.revoker.clone());
             let under_way = self.stand_ins.expiries.subscribe();
             self.client.runtime.spawn(async move {
@@ -177,12 +181,30 @@ impl Frontend {
         join_all(tasks).map(drop)
     }
 
+    /// The real inode that the kernel has last got under this name, as far as that is known.
+    fn given_as(&self, name: &Name) -> Option<InodeId> {
+        let ino = self.client.cache.hint(name.0, &name.1)?.id;
+        (self.view.latest_name(ino).as_ref() == Some(name)).then_some(ino)
+    }
+
     /// Must be called before a request about this inode fails. If it is a stand-in, the second
     /// attempt then finds the real inode.
     pub(super) async fn await_expiries(&self, ino: InodeId) {
         if is_stand_in(ino) {
             // The box keeps the futures of requests small.
-            _ = Box::pin(timeout(LAST_WAIT, self.stand_ins.expiries.closed())).await;
+            _ = Box::pin(timeout(LAST_WAIT, self.withdraw(ino))).await;
+        }
+    }
+
+    /// Waits until the former names have expired, and takes the stand-in's name from the kernel.
+    /// Otherwise the kernel would look the name up twice, first to revalidate it. The second lookup
+    /// cannot be told from the thread's next call, so it might get another stand-in.
+    async fn withdraw(&self, stand_in: InodeId) {
+        self.stand_ins.expiries.closed().await;
+
+        let name = self.view.latest_name(stand_in).filter(|name| self.given_as(name).is_none());
+        if let Some(name) = name.filter(|_| guard!(KERNEL_KEEPS_STAND_IN, true)) {
+            self.revoker.drop_name(name).await;
         }
     }
 }

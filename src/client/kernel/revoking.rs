@@ -302,6 +302,11 @@ impl Revoker {
         change.is_some() || is_gone
     }
 
+    /// Has the kernel drop a name, so that its next use is one plain lookup.
+    pub async fn drop_name(&self, (dir, name): Name) {
+        self.drop_names(dir, vec![(name, NameChange::Gone)]).await;
+    }
+
     async fn drop_names(&self, dir: InodeId, names: Vec<(Bytes, NameChange)>) {
         // A thread that waits for the lock cannot be killed, and would keep this process from ending.
         while self.is_locked(dir, |lock| now().since(lock.since) >= CHECKED_EVERY) {

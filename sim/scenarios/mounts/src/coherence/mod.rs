@@ -37,6 +37,7 @@ pub static SUBJECT: Subject = Subject {
         replaced_under_open::SCENARIO,
         replaced_unseen::SCENARIO,
         replaced_unseen::LINK_REMOVED,
+        replaced_unseen::TWICE,
         attribute_age::SCENARIO,
         truncate_under_reader::SCENARIO,
         listed_while_renamed::SCENARIO,

@@ -254,6 +254,10 @@ pub(super) const ALL: &[Planted] = planted! {
         "an open gets a second ESTALE after another mount has removed another name of its file";
     REPEATED_CALL_GETS_STAND_IN in [replaced_unseen 4]:
         "a call fails on a file that another mount has replaced, if the mount cannot see system calls";
+    CHECK_OF_PARENT_ENDS_REPEAT in [replaced_twice_unseen 4]:
+        "such a call fails if the kernel checks the permissions of a parent when it repeats the call";
+    KERNEL_KEEPS_STAND_IN in [replaced_twice_unseen 4]:
+        "a repeated call looks its name up twice, and gets another stand-in if the file is replaced again";
     OLD_KERNEL_KEEPS_FORMER_NAME in [replaced_unseen 4]:
         "a rename succeeds twice on a kernel that cannot expire names";
     OPEN_PASSES_REPLACED_DIR in [racing_programs 8]:

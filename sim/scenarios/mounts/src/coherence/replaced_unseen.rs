@@ -3,7 +3,7 @@
 //! name cannot be expired.
 //!
 //! Checked: calls on the replaced name succeed (O7), and the same rename cannot succeed again (O1). Not
-//! checked: a second replacement during one call.
+//! checked: a second replacement during a call other than stat.
 
 use mooseng_core::errno::Errno;
 use mooseng_sim_support::calm_day::{CalmDay, Machine};
@@ -33,6 +33,20 @@ pub const LINK_REMOVED: Scenario = Scenario {
         Box::pin(async move {
             let day = CalmDay::new(seed).shares(true).latency_us(10_000, 20_000).begin().await;
             let program = day.program(1, open_beside_removed_links);
+            program.ends(Duration::from_secs(500), "the programs do not end").await;
+        })
+    },
+    ..SCENARIO
+};
+
+pub const TWICE: Scenario = Scenario {
+    name: "replaced_twice_unseen",
+    about: "such a mount repeats a stat in a changing directory while the file is replaced again",
+    seeds: 2,
+    run: |seed| {
+        Box::pin(async move {
+            let day = CalmDay::new(seed).shares(true).latency_us(2_000, 5_000).begin().await;
+            let program = day.program(1, stat_beside_replacements);
             program.ends(Duration::from_secs(500), "the programs do not end").await;
         })
     },
@@ -156,6 +170,35 @@ async fn open_beside_removed_links(machine: Machine) {
             calm(user.close(file).await);
         };
         tokio::join!(async { calm(remover.unlink(&removed).await) }, locks, opens);
+        stats::count(stats::OPERATIONS);
+    }
+}
+
+/// The first attempt of a stat gets a stand-in for one draft, and the second one finds the other draft.
+/// In between, the kernel checks the permissions of the directory, which is a request like the stat's.
+async fn stat_beside_replacements(machine: Machine) {
+    let ttl = machine.config.limits.attr_ttl;
+    let renaming = Kernel::new(machine.mount().await, ttl, machine.rng("renaming"));
+    let using = Kernel::new(machine.mount().await, ttl, machine.rng("using"));
+    using.shows_calls.store(false, Relaxed);
+    let (mut renamer, user) = (renaming.process(), using.process());
+    let mut rng = machine.rng("delays");
+
+    for round in 0..ROUNDS {
+        let [name, first, second] = ["file", "first", "second"].map(|it| format!("{it}{round}"));
+        for path in [&first, &second] {
+            let file = calm(renamer.open(path, O_CREAT | O_RDWR).await);
+            calm(renamer.close(file).await);
+            calm(user.stat(path).await);
+        }
+        calm(renamer.rename(&first, &name).await);
+
+        let replace_after = Duration::from_millis(rng.below(30));
+        let replaces = async {
+            tokio::time::sleep(replace_after).await;
+            calm(renamer.rename(&second, &name).await);
+        };
+        tokio::join!(async { calm(user.stat(&name).await) }, replaces);
         stats::count(stats::OPERATIONS);
     }
 }
