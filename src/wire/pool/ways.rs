@@ -35,7 +35,11 @@ pub(super) struct Stream {
 impl Stream {
     /// When the stream ends unless it goes on. One that is too short to be spread does not count.
     pub fn ends(&self) -> Mono {
-        if self.calls < shrunk!(SPREAD_AFTER, 1) { Mono(0) } else { self.ends }
+        if self.is_spread() { self.ends } else { Mono(0) }
+    }
+
+    fn is_spread(&self) -> bool {
+        self.calls >= shrunk!(SPREAD_AFTER, 1)
     }
 
     /// The best connection for a bulk call that moves so many bytes, in a process with so many
@@ -49,7 +53,7 @@ impl Stream {
         if is_long {
             *self = Stream { calls: self.calls + 1, ends: now + PAUSE };
         }
-        if self.calls < shrunk!(SPREAD_AFTER, 1) {
+        if !self.is_spread() {
             return Way::Bulk;
         }
         // On a very slow link the calls must see each other move (invariant N1).
