@@ -15,4 +15,5 @@ pub mod copier;
 pub mod encode;
 pub mod open_chunk;
 pub mod replicas;
+mod slow_ports;
 pub mod waits;

@@ -3,12 +3,13 @@
 //! mounts, and a writer leaves a server that holds it up (invariant N3).
 
 use super::open_chunk::Site;
+use crate::slow_ports::{Link, SlowPorts};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use mooseng_core::ids::ServerId;
 use mooseng_core::seam::{self, Mono, Mutex};
 use mooseng_core::{guard, pb};
-use mooseng_wire::{Direction, FIRST_PIECE_BYTES, Pool, SLOW_PIECE_BYTES};
+use mooseng_wire::{Direction, FIRST_PIECE_BYTES, Pool};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ const LATE_BY: Duration = Duration::from_millis(10);
 
 /// A server holds a writer up while it takes so many times as long as the slowest other one, and
 /// this much longer.
-const HOLDS_UP_FACTOR: u32 = 4;
+pub(crate) const HOLDS_UP_FACTOR: u32 = 4;
 const HOLDS_UP_BY: Duration = Duration::from_millis(20);
 /// A writer leaves a chunk when calls in a row have held it up for this long together.
 const PATIENCE: Duration = Duration::from_millis(200);
@@ -136,8 +137,6 @@ pub const AVOIDED_FOR: Duration = Duration::from_secs(30);
 /// a row were late.
 const REPEATED_CALLS: u64 = 5;
 const LATE_IN_ROW: u64 = 3;
-/// A server has a slow port if its link is much slower than the others in so many appends in a row.
-const NARROW_IN_ROW: u32 = 2;
 
 /// The calls in a row to one server that were late.
 #[derive(Debug, Default)]
@@ -153,8 +152,7 @@ pub struct Waits {
     /// Since the last report, by server and by whether the calls sync.
     findings: Mutex<BTreeMap<(u64, bool), pb::ServerWait>>,
     rows: Mutex<BTreeMap<u64, Row>>,
-    /// For each server, the appends in a row in which its link was much slower than the others.
-    narrow: Mutex<BTreeMap<ServerId, u32>>,
+    ports: Mutex<SlowPorts>,
 }
 
 impl Waits {
@@ -191,31 +189,34 @@ impl Waits {
         }
     }
 
-    /// Must be called after an append. Returns a server that the writer should avoid for its slow port.
-    ///
-    /// Appends shrink until they suit the slowest link, so such a server holds no single call up for
-    /// long. But if the other servers have got the same bytes quickly, this machine's own link is not the
-    /// narrow one.
-    pub fn slow_port(&self, pool: &Pool, sites: &[Site], patience: &Patience) -> Option<ServerId> {
-        let speed = |site: &Site| pool.latest_speed(&site.address, Direction::Out);
-        let (nth, slowest) = sites.iter().enumerate().min_by_key(|(_, site)| speed(site))?;
-        let fast = SLOW_PIECE_BYTES.max(speed(slowest) * HOLDS_UP_FACTOR as usize);
-        let others = || sites.iter().filter(|site| site.server != slowest.server);
-        let is_narrow = pool.is_crowded(&slowest.address)
-            && others().map(speed).min().is_some_and(|speed| speed >= fast)
-            && patience.0.lock().get(nth).is_some_and(Option::is_some);
+    /// Must be called after an append of `len` bytes. Returns a server that has just joined
+    /// [`Waits::slow_ports`].
+    pub fn new_slow_port(
+        &self,
+        pool: &Pool,
+        sites: &[Site],
+        patience: &Patience,
+        len: u64,
+    ) -> Option<ServerId> {
+        let link = |(nth, site): (usize, &Site)| Link {
+            server: site.server,
+            speed: pool.latest_speed(&site.address, Direction::Out),
+            is_crowded: pool.is_crowded(&site.address),
+            is_replaceable: patience.0.lock().get(nth).is_some_and(Option::is_some),
+        };
+        let links = Vec::from_iter(sites.iter().enumerate().map(link));
+        let now = seam::now();
 
-        let mut narrow = self.narrow.lock();
-        others().for_each(|site| _ = narrow.remove(&site.server));
-        let in_row = narrow.remove(&slowest.server).unwrap_or(0) + 1;
-        if !guard!(SLOW_PORT_TAKEN_FOR_OWN, is_narrow) {
-            return None;
-        }
-        if in_row < NARROW_IN_ROW {
-            narrow.insert(slowest.server, in_row);
-            return None;
-        }
-        Some(self.leave(slowest))
+        self.ports.lock().acquit_if_alike(now, &links);
+        // A short append says nothing about the speed.
+        let is_long = len * 2 >= FIRST_PIECE_BYTES as u64;
+        let slow = is_long.then(|| self.ports.lock().compare(now, &links))??;
+        sites.iter().find(|site| site.server == slow).map(|site| self.leave(site))
+    }
+
+    /// The servers that should get no new chunks because of their ports.
+    pub fn slow_ports(&self) -> Vec<ServerId> {
+        self.ports.lock().avoided(seam::now())
     }
 
     fn leave(&self, site: &Site) -> ServerId {

@@ -29,7 +29,7 @@ use mooseng_core::limits::Limits;
 use mooseng_core::seam::{self, Mono, Mutex};
 use mooseng_core::{fault, guard, mark, maybe, pb};
 use mooseng_wire::{Direction, FIRST_PIECE_BYTES, calls};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -298,15 +298,16 @@ impl Writers {
     /// Takes new chunks without a server whose slow port an append of `len` bytes has shown. The bytes
     /// that the server has stay there, so none is sent again.
     fn leave_slow_port(&self, chunk: &OpenChunk, len: u64) {
-        // A short append says nothing about the speed.
-        let is_long = len * 2 >= FIRST_PIECE_BYTES as u64;
-        let slow =
-            || self.counts.waits.slow_port(&self.masters.pool, chunk.sites(), &chunk.patience);
-        let mistaken = || chunk.sites().last().filter(|_| fault!("client: port seems slow"));
+        let pool = &self.masters.pool;
+        let slow = self.counts.waits.new_slow_port(pool, chunk.sites(), &chunk.patience, len);
+        let mistaken = || {
+            let site = chunk.sites().last().filter(|_| fault!("client: port seems slow"))?;
+            self.avoid([&site.server], AVOIDED_FOR);
+            Some(site.server)
+        };
 
-        if let Some(server) = is_long.then(slow).flatten().or_else(|| Some(mistaken()?.server)) {
+        if let Some(server) = slow.or_else(mistaken) {
             mark!("writer left a slow port");
-            self.avoid([&server], AVOIDED_FOR);
             self.retire_if(|chunk| chunk.sites().iter().any(|site| site.server == server));
         }
     }
@@ -597,7 +598,10 @@ impl Writers {
         let now = seam::now();
         let mut avoid = self.avoid.lock();
         avoid.retain(|_, until| now < *until);
-        avoid.keys().map(|server| server.get()).collect()
+
+        let slow = self.counts.waits.slow_ports();
+        let all = BTreeSet::from_iter(avoid.keys().chain(&slow).map(|server| server.get()));
+        all.into_iter().collect()
     }
 
     fn failed(self: &Arc<Writers>, chunk: &Arc<OpenChunk>, failed: &ChunkFailed) {
