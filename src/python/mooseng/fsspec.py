@@ -23,7 +23,7 @@ from fsspec.config import apply_config
 from fsspec.core import get_compression
 from fsspec.utils import stringify_path
 
-from . import _credentials
+from . import _caching, _credentials
 from ._file import Writer, os_error
 from ._filesystem import CACHE_BYTES, CACHED_INODES, LEADS_NOWHERE, Filesystem, Path, settings
 from ._moving import DRAFT_PREFIX, move
@@ -45,7 +45,7 @@ class _CachedByCredential(type(AbstractFileSystem)):  # type: ignore[misc]
 
     def __call__(cls, *arguments: Any, **options: Any) -> Any:
         backend = cls._without_connecting(*arguments, **options)
-        # fsspec's caching wrappers take each later error for a missing file.
+        # A wrong setting should fail where the program makes it, and not in a distant worker.
         if _credentials.may_be_unusable(backend._connection.settings.credential):
             backend._connection.session()
 
@@ -564,6 +564,9 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
     def chmod(self, path: str, mode: int) -> None:
         """Set the permission bits."""
         self.files.chmod(self._strip_protocol(path), mode)
+
+
+_caching.report_errors_of(MooseNGFileSystem)
 
 
 def _targets_of(matches: list[str], pattern: str, into: str) -> list[tuple[str, str]]:

@@ -57,6 +57,36 @@ def test_a_caching_wrapper_reports_a_readable_credential(export: Export) -> None
         fsspec.url_to_fs("simplecache::mooseng://f", mooseng={"credential": export.credential})
 
 
+@pytest.mark.parametrize("wrappers", ["simplecache", "filecache", "simplecache::filecache"])
+def test_a_caching_wrapper_takes_no_failure_for_a_missing_file(
+    cluster: Cluster, export: Export, wrappers: str
+) -> None:
+    cluster.admin("export", "remove", export.name)
+    fs, _ = fsspec.url_to_fs(f"{wrappers}::mooseng://f", mooseng={"credential": export.credential})
+
+    for call in fs.exists, fs.isdir, fs.isfile, fs.get_mapper("/d").__contains__:
+        with pytest.raises(ConnectionError):
+            call("f")
+
+
+@pytest.mark.parametrize("wrapper", ["simplecache", "filecache"])
+def test_a_caching_wrapper_tells_files_from_directories(fs: Any, wrapper: str) -> None:
+    fs.pipe("d/f", b"")
+    cached = fsspec.filesystem(wrapper, fs=fs)
+
+    paths = "/d", "/d/f", "/d/none"
+    assert [cached.exists(path) for path in paths] == [True, True, False]
+    assert [cached.isdir(path) for path in paths] == [True, False, False]
+    assert [cached.isfile(path) for path in paths] == [False, True, False]
+
+
+def test_a_caching_wrapper_finds_the_files_of_its_transaction(fs: Any) -> None:
+    cached = fsspec.filesystem("simplecache", fs=fs)
+    with cached.transaction:
+        cached.pipe("/f", b"new")
+        assert cached.exists("/f") and not fs.exists("/f")
+
+
 def test_a_mapper_omits_no_keys_of_a_revoked_export(cluster: Cluster, export: Export) -> None:
     fs = fsspec.filesystem("mooseng", credential=export.credential)
     fs.pipe({"d/a": b"", "d/b": b""})
