@@ -2,7 +2,7 @@
 //!
 //! A program that waits for the masters waits behind this mount's whole queue, or on another mount
 //! behind one of its batches. So while such programs exist, the queue takes only as many early
-//! answers as the masters apply in about one round trip. Further operations wait for their results,
+//! answers as the masters apply well within a round trip. Further operations wait for their results,
 //! which slows the storm down. A storm that runs alone fills the whole queue.
 
 use mooseng_core::pb::BatchReply;
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// The queue stays short for this long after another program has waited.
 const YIELDS_FOR: Duration = Duration::from_secs(1);
 /// Each part of a round trip of this length allows one early answer.
-const TIME_PER_OPERATION: Duration = Duration::from_micros(50);
+const TIME_PER_OPERATION: Duration = Duration::from_micros(100);
 /// The queue takes so many early answers in any case, and no more while the round trip is unknown.
 const OPERATIONS_MIN: usize = 8;
 /// The time of a batch of at most so many operations counts as the round trip, for [`YIELDS_FOR`].
