@@ -2,7 +2,7 @@
 # Mounts with fast ports write and read streams on chunkservers with slow ones, whose disks are in memory. Prints the median of
 # RUNS (3) runs in MB/s, and its share of what all servers carry. The arguments are the systems: layouts of MooseNG, and
 # `moosefs` with two copies (1+1 4+2 moosefs). SERVERS (12), MBITS (24), MOUNTS (1) and MIB (12, for each server) set the sizes.
-# Needs root, iproute2 with tbf, and Debian's jq, moosefs-master, moosefs-chunkserver and moosefs-client.
+# Needs root, iproute2 with tbf, jq, and MooseFS in PATH.
 . "$(dirname "$0")/common.sh"
 servers=${SERVERS:-12} mbits=${MBITS:-24} mounts=${MOUNTS:-1} host=10.0.0.1
 bytes=$((servers * ${MIB:-12} << 20))
@@ -32,19 +32,16 @@ start_mooseng() {
 
 start_moosefs() {
     local n
-    settings() { mkdir -p $1/disk && printf '%s\n' WORKING_{USER,GROUP}=root NICE_LEVEL=0 DISABLE_OOM_KILLER=0 "DATA_PATH=$PWD/$1" "${@:2}" > $1.cfg; }
-    settings master "EXPORTS_FILENAME=$PWD/exports"
-    printf 'MFSM NEW' > master/metadata.mfs
-    echo "* / rw,alldirs,maproot=0:0" > exports
-    mfsmaster -f -c master.cfg &
-    sleep 1
-    for n in $(seq "$servers"); do
-        settings s$n "HDD_CONF_FILENAME=$PWD/s$n/disks" MASTER_HOST=$host
-        echo "$PWD/s$n/disk" > s$n/disks
-        serve $n mfschunkserver -f -c s$n.cfg
-    done
-    attach() { mfsmount "$1" -H $host -o mfsnice=0 > /dev/null 2>&1 && mfssetgoal 2 "$1" > /dev/null; }
+    mkdir "$WORK/mfs" && mount -t tmpfs none "$WORK/mfs"
+    (
+        cd "$WORK"
+        moosefs_master $host
+        for n in $(seq "$servers"); do moosefs_chunkserver $n $host 10.0.0.$((n + 1)) on s$n; done
+    )
+    attach() { mfsmount "$1" -H $host -P 8421 -o mfsnice=0 > /dev/null 2>&1; }
+    # All chunkservers must have registered, not only the two that a first file needs.
     sleep 10
+    mkdir probe && attach probe && moosefs_has_two_copies probe && umount probe
 } > /dev/null 2>&1
 
 # measure WHAT STREAMS COMMAND: runs the command for the file {} of each stream, on new mounts.
@@ -75,6 +72,7 @@ for system; do
         done
         [ "$system" = moosefs ] || awk "{ sum += \$1 } END { printf \"%35.1f MiB in an extent\n\", $bytes / $streams / 2^20 * NR / sum }" extents-$streams
     done
-    kill $(jobs -p) && wait
+    # Idle daemons of MooseFS end with the namespace.
+    [ "$system" = moosefs ] || { kill $(jobs -p) && wait; }
     cd /run && rm -r data
 done

@@ -436,6 +436,8 @@ def main() -> None:
     for load in [loads[name] for name in sys.argv[1:]] or usual:
         rows: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
         for name in systems * int(os.environ.get("RUNS", "3")):
+            # MooseFS does not sync, so the next system would otherwise wait for its dirty pages.
+            os.sync()
             for title, value in load(System(name)):
                 rows[title][name].append(value)
 
