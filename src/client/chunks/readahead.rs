@@ -15,6 +15,10 @@ const GROWTH: u64 = 8;
 /// A run that begins inside a file is often one record. The client reads ahead at most this part of
 /// what the program has read of it.
 const INNER_RUN_DIVISOR: u64 = 4;
+/// A longer run, with what the kernel itself reads ahead, is probably a stream. Each further byte adds
+/// [`LONG_RUN_GROWTH`] bytes to its lead.
+const RECORD_BYTES_MAX: u64 = 4 << 20;
+const LONG_RUN_GROWTH: u64 = 2;
 
 /// A short gap does not count as skipped, because its bytes cost less than a call. It has at most 2.5
 /// times the length of the next read, within these bounds.
@@ -92,9 +96,10 @@ struct Run {
 
 impl Run {
     /// Reads of several kernel threads arrive slightly out of order, so a read near the last one
-    /// continues the run.
-    fn is_continued_at(&self, off: u64, window: u64) -> bool {
-        off == self.next || (self.streak > 0 && off.abs_diff(self.next) <= window / 2)
+    /// continues the run. On a slow link the window may be shorter than two swapped reads.
+    fn is_continued_at(&self, off: u64, len: u64, window: u64) -> bool {
+        let near = (window / 2).max(len * 2);
+        off == self.next || (self.streak > 0 && off.abs_diff(self.next) <= near)
     }
 
     fn add(&mut self, off: u64, len: u64, window: u64) {
@@ -123,7 +128,11 @@ impl Run {
         // A program that reads only the head of a file wastes at most one window, or a multiple of
         // what it has read.
         let most = match self.is_inner {
-            true => (self.read_bytes / INNER_RUN_DIVISOR).min(window * windows),
+            true => {
+                let beyond_record = self.read_bytes.saturating_sub(RECORD_BYTES_MAX);
+                let grown = self.read_bytes / INNER_RUN_DIVISOR + beyond_record * LONG_RUN_GROWTH;
+                grown.min(window * windows)
+            }
             false => (self.read_bytes * GROWTH).clamp(window, window * windows),
         };
         (len << self.streak.min(16)).min(most)
@@ -142,7 +151,7 @@ impl ReadAhead {
         readers: &Readers,
     ) -> Option<(u64, u64)> {
         let end = off + len;
-        if len == 0 || !self.run.is_continued_at(off, window) {
+        if len == 0 || !self.run.is_continued_at(off, len, window) {
             self.run = Run { is_inner: off > 0, next: end, read_bytes: len, ..Run::default() };
             self.until = end;
             return None;
@@ -261,6 +270,24 @@ mod tests {
         let mut ahead = ReadAhead::default();
         read_ahead_for(&mut ahead, (100..164).map(|nth| nth << 20), 1 << 20);
         assert!(ahead.until >= (164 << 20) + W / 2);
+    }
+
+    #[test]
+    fn a_stream_inside_a_file_soon_keeps_many_servers_busy() {
+        let (mut ahead, readers) = (ReadAhead::default(), Readers::new(W * 10));
+        for mib in 100..124 {
+            ahead.read(mib << 20, 1 << 20, (W, 10), &readers);
+        }
+        assert!(ahead.until >= (124 << 20) + W * 9);
+    }
+
+    #[test]
+    fn swapped_reads_keep_the_lead_on_a_slow_link() {
+        let (mut ahead, readers) = (ReadAhead::default(), Readers::new(W * 10));
+        for mib in [0, 1, 3, 2, 4] {
+            ahead.read(mib << 20, 1 << 20, (W / 2, 10), &readers);
+        }
+        assert!(ahead.until >= 20 << 20);
     }
 
     #[test]
