@@ -16,7 +16,7 @@ use mooseng_core::erasure::Layout;
 use mooseng_core::ids::{ChunkId, ServerId};
 use mooseng_core::limits::{BLOCK_BYTES, Limits};
 use mooseng_core::seam::{self, Mono, Mutex};
-use mooseng_core::{fault, guard, mark, pb};
+use mooseng_core::{fault, guard, mark, pb, shrunk};
 use mooseng_wire::{
     CROWDED_FOR, CallError, Direction, FIRST_PIECE_BYTES, PIECE_TIME, Pool, ROOMY_PIECE_BYTES,
     RefusalCode, SLOW_PIECE_BYTES, calls,
@@ -180,7 +180,7 @@ impl Replicas {
             limits,
             damaged: Mutex::default(),
             masters,
-            pieces: Semaphore::new(PIECES_MAX),
+            pieces: Semaphore::new(shrunk!(PIECES_MAX)),
             piece: AtomicU64::new(FIRST_PIECE_BYTES as u64),
             is_roomy: AtomicBool::new(false),
             queues: Mutex::default(),

@@ -130,6 +130,16 @@ macro_rules! invariant {
     };
 }
 
+/// An [`invariant!`] that release builds do not check. Simulations and tests do.
+#[macro_export]
+macro_rules! debug_invariant {
+    ($cond:expr, $($why:tt)+) => {
+        if cfg!(debug_assertions) {
+            $crate::invariant!($cond, $($why)+);
+        }
+    };
+}
+
 /// The value of the condition `$holds`; false in a simulation with the planted bug `$bug`.
 #[macro_export]
 macro_rules! guard {

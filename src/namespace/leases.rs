@@ -10,7 +10,7 @@ use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::{InodeId, SessionId};
 use mooseng_core::pb::{self, FileKind, OpResult};
 use mooseng_core::posix::Feature;
-use mooseng_core::{guard, mark};
+use mooseng_core::{debug_invariant, guard, mark};
 use mooseng_tables::{Read, TableError};
 
 /// Most inodes that one operation gives back.
@@ -84,6 +84,12 @@ impl State<'_> {
     /// already have given early answers about them. The older mount has to wait until nothing is
     /// held any more (invariant G5).
     pub fn begin_lease(&mut self, inode: &mut Inode, holds_parent: bool) -> bool {
+        debug_invariant!(
+            [0, self.session.get()].contains(&inode.row.holder),
+            "{} takes the lease of session {}",
+            self.session,
+            inode.row.holder
+        );
         let are_given = self.counters.old_sessions == 0 || holds_parent;
         let possible = self.has(Feature::Leases) && are_given;
         if possible {

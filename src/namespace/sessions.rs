@@ -12,7 +12,7 @@ use mooseng_core::ids::{ChunkId, InodeId, Seq, SessionId};
 use mooseng_core::pb::{self, BatchReply, OpResult, SessionRow, op};
 use mooseng_core::posix::Feature;
 use mooseng_core::posix::effects::Moment;
-use mooseng_core::{guard, mark, maybe};
+use mooseng_core::{debug_invariant, guard, mark, maybe};
 use mooseng_tables::Read;
 
 /// Feeds and the trash keep so much of the name of a machine, bytes.
@@ -138,6 +138,7 @@ impl State<'_> {
             mark!("pins of an ended session left to the next step");
             return Ok(());
         }
+        debug_invariant!(self.chunks_of(id)?.is_empty(), "{id} has ended, but has open chunks");
         self.db.put::<Tombstones>(&id, &pb::EmptyRow {})?;
         self.counters.tombstones += 1;
         self.trim_tombstones()
@@ -146,6 +147,7 @@ impl State<'_> {
     /// Marks the session as ended, so that no operation of it is accepted from now on. Seals its
     /// open chunks, and forgets its requests, and its replies unless it has a leftover.
     pub fn close_session(&mut self, id: SessionId, mut session: SessionRow) -> Outcome<()> {
+        debug_invariant!(!session.ended, "{id} ends twice");
         for chunk in self.chunks_of(id)? {
             self.seal(chunk)?;
             self.sealed.push(chunk.get());
@@ -240,6 +242,8 @@ impl State<'_> {
             }
         }
         self.forget_replies(&mut session, acked)?;
+        debug_invariant!(reply.results.len() == batch.ops.len(), "an operation has no result");
+        debug_invariant!(session.acked_seq <= session.last_seq, "{id} forgets a future reply");
         self.db.put::<Sessions>(&id, &session)?;
         reply.last_seq = session.last_seq;
         if reply.index == 0 {
@@ -312,6 +316,7 @@ impl State<'_> {
     ) -> Outcome<pb::ReplyRow> {
         let row =
             pb::ReplyRow { result: Some(result), term: self.term.get(), index: self.index.get() };
+        debug_invariant!(seq == session.last_seq + 1, "operation {seq} is applied out of turn");
         session.last_seq = session.last_seq.max(seq);
         self.db.insert::<Replies>(&(SessionId(session.id), Seq(seq)), &row)?;
         Ok(row)
@@ -389,6 +394,7 @@ impl State<'_> {
     /// still use what is left of its older ranges.
     fn grant_inodes(&mut self, session: &mut SessionRow, count: u32) -> (u64, u32) {
         let first = self.counters.next_inode;
+        debug_invariant!(session.end_inode <= first, "inode ids are granted twice");
         let end = first + u64::from(count);
         self.counters.next_inode = end;
         if session.end_inode == first {

@@ -16,6 +16,7 @@ use crate::walk::{Entry, Visit, Walk};
 use crate::{Archive, Error, bearable, pb};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use mooseng_core::shrunk;
 use planner::{Planned, Planner};
 use presence::Presence;
 use std::collections::BTreeMap;
@@ -65,7 +66,10 @@ pub fn steps<'a>(
         let batch = planner.next_batch().await?;
         Ok((!batch.is_empty()).then_some((batch, planner)))
     });
-    batches.map_ok(|batch| fetch(&archive.packs, batch)).try_buffered(BATCHES_AHEAD).fuse()
+    batches
+        .map_ok(|batch| fetch(&archive.packs, batch))
+        .try_buffered(shrunk!(BATCHES_AHEAD, 1))
+        .fuse()
 }
 
 /// Reads the bytes of a batch frame by frame, so that each frame is downloaded once, however many files

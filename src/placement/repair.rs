@@ -3,7 +3,7 @@
 use super::choose::{Candidate, choose_one};
 use mooseng_core::erasure::Layout;
 use mooseng_core::ids::{Generation, ReplicaKey, ServerId};
-use mooseng_core::{guard, pb};
+use mooseng_core::{debug_invariant, guard, pb};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The replicas of a chunk that were found damaged or too short and are not replaced yet.
@@ -133,6 +133,48 @@ pub enum Repair {
     Discard(pb::Replica),
     /// Wait: too few servers with good shards answer, or no server can take a new shard.
     Blocked,
+}
+
+impl Repair {
+    /// Asserts that this step is safe for the chunk, whichever planner has chosen it.
+    pub fn check(&self, chunk: &pb::Chunk) {
+        let id = chunk.id;
+        match self {
+            Repair::Nothing | Repair::Blocked => {}
+            Repair::Seal | Repair::SealInTime | Repair::SealToCopy => {
+                debug_invariant!(chunk.state() == pb::ChunkState::Open, "chunk {id} is not open");
+            }
+            Repair::Promote(copy) | Repair::Discard(copy) => {
+                debug_invariant!(chunk.copies.contains(copy), "chunk {id} has no copy {copy:?}");
+            }
+            Repair::Rebuild { shard, old, target, sources }
+            | Repair::Copy { shard, old, target, sources } => {
+                let is_old = |it: &&pb::Replica| Some(Generation(it.r#gen)) == *old;
+                let needed = chunk.layout.unwrap_or_default().data as usize;
+                debug_invariant!(
+                    chunk.state() == pb::ChunkState::Sealed,
+                    "chunk {id} is copied, but not sealed"
+                );
+                debug_invariant!(
+                    sources.iter().all(|source| chunk.stored().any(|it| it == source)),
+                    "a source is no replica of chunk {id}"
+                );
+                debug_invariant!(
+                    distinct(chunk, sources.iter()) >= needed
+                        || sources.iter().any(|it| it.shard == *shard),
+                    "shard {shard} of chunk {id} cannot be built from {sources:?}"
+                );
+                debug_invariant!(
+                    old.is_none() || chunk.stored().filter(is_old).any(|it| it.shard == *shard),
+                    "shard {shard} of chunk {id} would replace another shard"
+                );
+                debug_invariant!(
+                    chunk.stored().all(|it| it.server != target.get() || is_old(&it)),
+                    "{target} would have two replicas of chunk {id}"
+                );
+            }
+        }
+    }
 }
 
 /// How much redundancy a chunk has.

@@ -12,7 +12,7 @@
 use super::core::Core;
 use super::types::{LogId, Master};
 use mooseng_core::seam::Mutex;
-use mooseng_core::{guard, mark};
+use mooseng_core::{guard, mark, shrunk};
 use openraft::RaftMetrics;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -88,7 +88,7 @@ fn target(core: &Core) -> Option<(u64, u64)> {
     };
     let segments = core.log.with_wal(|wal| wal.segments());
     let has_room = segments * core.limits.wal_segment_bytes <= core.space.spare_bytes();
-    let may_grow = segments <= SEGMENTS_ALWAYS_HELD || guard!(HELD_LOG_IS_SHORT, has_room);
+    let may_grow = segments <= shrunk!(SEGMENTS_ALWAYS_HELD) || guard!(HELD_LOG_IS_SHORT, has_room);
     if may_grow && !is_short {
         mark!("raft: the log is kept for a follower that is being sent a snapshot");
         return Some((held, kept));

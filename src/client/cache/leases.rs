@@ -14,7 +14,7 @@ use super::truncated_tail::APPLIED_AFTER;
 use super::validity::Reliance;
 use mooseng_core::ids::{InodeId, NthSession};
 use mooseng_core::seam::{Mono, Mutex};
-use mooseng_core::{guard, shrunk};
+use mooseng_core::{debug_invariant, guard, shrunk};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -193,6 +193,7 @@ impl Leases {
     /// Begins the leases of a new session. `asked` is when the client sent the request that opened
     /// it.
     pub fn begin_session(&self, session: NthSession, asked: Mono) {
+        debug_invariant!(self.current().session <= session, "an earlier session begins again");
         let lease = Lease::new(session);
         lease.renewed(asked);
         *self.current.lock() = Arc::new(lease);

@@ -10,9 +10,9 @@ use super::dirty_map::PieceMap;
 use super::pending::WaitingRename;
 use bytes::Bytes;
 use mooseng_core::erasure::Layout;
-use mooseng_core::guard;
 use mooseng_core::ids::NthSession;
 use mooseng_core::seam::Mono;
+use mooseng_core::{debug_invariant, guard};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -262,11 +262,49 @@ impl Uncommitted {
         self.committed >= upto
     }
 
+    /// Asserts the rules that hold whenever the inode is unlocked.
+    pub fn check(&self) {
+        let Uncommitted { written, committed, .. } = *self;
+        debug_invariant!(committed <= written, "write {committed} of {written} is committed");
+        debug_invariant!(self.wanted <= written, "a caller waits for a write that was not made");
+        debug_invariant!(
+            self.dirty.is_empty() || committed < written,
+            "dirty bytes count as committed, so fsync would not wait for them"
+        );
+        debug_invariant!(
+            self.is_dirty() || committed == written,
+            "no flight can commit write {written}, so fsync would wait forever"
+        );
+        debug_invariant!(
+            self.dirty.is_empty() || self.dirty_since.is_some(),
+            "dirty bytes have no age, so they would not be written back"
+        );
+
+        let flights = || self.flights.iter();
+        debug_invariant!(
+            flights().is_sorted_by(|one, next| one.number < next.number),
+            "flights are out of order"
+        );
+        debug_invariant!(
+            flights().all(|it| it.upto <= written),
+            "a flight covers a write that was not made"
+        );
+        debug_invariant!(
+            flights().all(|it| it.session == self.session),
+            "a flight belongs to another session than the dirty bytes"
+        );
+        debug_invariant!(
+            flights().all(|it| it.floats == self.floats()),
+            "appended bytes are mixed with bytes that have offsets"
+        );
+    }
+
     // ---- what programs do ----
 
     /// Binds the next writes to the session that may commit them. The file must have no uncommitted
     /// bytes.
     pub fn begin_in(&mut self, session: NthSession) {
+        debug_invariant!(!self.is_dirty(), "uncommitted bytes move to another session");
         self.session = session;
         self.promised = 0;
     }
@@ -417,8 +455,10 @@ impl Uncommitted {
     /// A flight was committed. This proves that all writes up to `flight.upto` are committed,
     /// unless another flight failed while this one was under way.
     pub fn flight_committed(&mut self, flight: &Flight) {
-        let in_order = self.flights.iter().all(|other| other.number > flight.number);
-        debug_assert!(in_order, "flights commit in order");
+        debug_invariant!(
+            self.flights.iter().all(|other| other.number > flight.number),
+            "a flight commits before an older one"
+        );
         self.promised = self.promised.saturating_sub(flight.bytes as u64);
         if flight.number > self.tainted {
             self.committed_upto(flight.upto);
@@ -484,6 +524,7 @@ impl Uncommitted {
 
     /// Records that no write so far needs a commit any more.
     pub fn all_committed(&mut self) {
+        debug_invariant!(self.dirty.is_empty(), "dirty bytes count as committed");
         self.committed = self.written;
     }
 

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
-use mooseng_core::mark;
 use mooseng_core::pb::UnsavedFate;
+use mooseng_core::{mark, shrunk};
 use places::{Path, Paths};
 use std::collections::BTreeSet;
 use std::sync::Weak;
@@ -71,7 +71,7 @@ impl Client {
         jobs.extend(self.jobs_of(self.cache.unsaved.take()).await);
 
         let attempts = stream::iter(jobs).map(|job| self.attempt_rescue(job));
-        let left: Vec<_> = attempts.buffered(FILES_AT_ONCE).collect().await;
+        let left: Vec<_> = attempts.buffered(shrunk!(FILES_AT_ONCE, 1)).collect().await;
         self.forget_cleared_rescues().await;
         left.into_iter().flatten().collect()
     }

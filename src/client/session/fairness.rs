@@ -7,7 +7,7 @@
 
 use mooseng_core::pb::BatchReply;
 use mooseng_core::seam::Mono;
-use mooseng_core::{fault, guard, mark};
+use mooseng_core::{fault, guard, mark, shrunk};
 use std::time::Duration;
 
 /// The queue stays short for this long after another program has waited.
@@ -32,7 +32,7 @@ pub struct Fairness {
 impl Fairness {
     /// Records the answer to a batch, which may say that other mounts wait too.
     pub fn answered(&mut self, reply: &BatchReply, asked: Mono, now: Mono) {
-        if reply.results.len() <= SHORT_BATCH_OPS {
+        if reply.results.len() <= shrunk!(SHORT_BATCH_OPS) {
             self.round_trip = Some((now.since(asked), now));
         }
         if guard!(STORM_IGNORES_OTHER_MOUNTS, reply.has_neighbours) {

@@ -44,7 +44,7 @@ use mooseng_core::limits::Limits;
 use mooseng_core::pb::{self, op};
 use mooseng_core::posix::notices::caused;
 use mooseng_core::seam::{self, Mono, Mutex};
-use mooseng_core::{fault, mark};
+use mooseng_core::{debug_invariant, fault, mark, shrunk};
 use mooseng_wire::{Direction, calls};
 use queue::{Queued, Stream, finish, op_len};
 use renewal::Opening;
@@ -131,8 +131,8 @@ impl Session {
         let leases = Leases::new(limits.inodes_held_max);
         leases.begin_session(state.current.nth, asked);
         let session = Arc::new(Session {
-            room: Semaphore::new(limits.batch_ops_max * WAITING_BATCHES),
-            waiting_max: limits.batch_ops_max * WAITING_BATCHES,
+            room: Semaphore::new(limits.batch_ops_max * shrunk!(WAITING_BATCHES)),
+            waiting_max: limits.batch_ops_max * shrunk!(WAITING_BATCHES),
             masters,
             cache,
             limits,
@@ -499,6 +499,7 @@ impl Session {
         } else if state.has_lapsed {
             return Next::Resume;
         }
+        state.check();
         if !(state.urgent || state.closed) {
             state.streaming = false;
             return Next::Rest;
@@ -542,10 +543,11 @@ impl Session {
             state.streaming = state.closed;
             return if state.closed { Next::End } else { Next::Rest };
         }
-        debug_assert!(
+        debug_invariant!(
             !entries.iter().any(|entry| state.is_late(entry.session)),
             "an operation of another session is sent"
         );
+        debug_invariant!(state.sending.is_none(), "two batches are under way");
         state.batches += 1;
         state.sending = entries.iter().map(|entry| entry.place).find(|place| *place > 0);
         let op = |entry: &Queued| {

@@ -8,7 +8,7 @@ use mooseng_core::ids::{NthSession, SessionId};
 use mooseng_core::pb::{self, op};
 use mooseng_core::posix::{Touch, touched};
 use mooseng_core::seam::{self, Mono};
-use mooseng_core::{guard, maybe};
+use mooseng_core::{debug_invariant, guard, maybe};
 use prost::Message;
 use std::collections::VecDeque;
 use tokio::sync::oneshot;
@@ -193,6 +193,29 @@ pub struct Stream {
 impl Stream {
     pub fn new() -> Stream {
         Stream { next_seq: 1, range: 1, ..Stream::default() }
+    }
+
+    /// Asserts the rules that hold whenever the stream is unlocked.
+    pub fn check(&self) {
+        let queued = || self.queue.iter();
+        debug_invariant!(queued().is_sorted_by_key(|it| it.place), "the queue is out of order");
+        debug_invariant!(
+            queued().all(|it| (1..=self.last).contains(&it.place)),
+            "an operation has a place that the stream has not given"
+        );
+        debug_invariant!(
+            queued().all(|it| !it.early || it.session.is_some()),
+            "an operation that was answered early could be sent in a later session"
+        );
+        debug_invariant!(
+            queued().all(|it| !it.early || it.place <= self.last_early),
+            "fsync would not wait for an operation that was answered early"
+        );
+        debug_invariant!(
+            queued().filter(|it| it.changes.blind).count() <= self.blind as usize,
+            "early answers would ignore an operation on unknown inodes"
+        );
+        debug_invariant!(self.ids.iter().all(|(next, end)| next < end), "a range has no inode id");
     }
 
     /// Whether the queue is to be sent, but no program waits for an operation in it.

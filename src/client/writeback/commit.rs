@@ -222,7 +222,7 @@ impl WriteBack {
 
     /// How many bytes before the end of a file the client looks for inline pieces.
     pub(super) fn inline_window(&self) -> u64 {
-        self.limits.inline_total_bytes_max as u64 * INLINE_WINDOW
+        self.limits.inline_total_bytes_max as u64 * shrunk!(INLINE_WINDOW, 1)
     }
 
     /// The inline pieces shortly before a flight, and the value that the file's change counter had

@@ -46,6 +46,7 @@ impl WriteBack {
             let mut state = inode.lock();
             let layout = self.layout_of(&state);
             let Some(file) = &mut state.file else { return };
+            file.uncommitted.check();
             while !file.uncommitted.is_frozen() && file.uncommitted.flights().len() < FLIGHTS_MAX {
                 let Some(due) = self.due(file, pressure) else { break };
                 // A slow link keeps the pressure up, and each flight would store its last part of a
@@ -217,6 +218,7 @@ impl WriteBack {
         let (target, failures) = {
             let mut state = inode.lock();
             let Some(file) = &mut state.file else { return Ok(()) };
+            file.uncommitted.check();
             let Some(target) = file.uncommitted.want_all() else { return Ok(()) };
             (target, file.failures.count())
         };

@@ -10,7 +10,7 @@ use mooseng_core::pb::CommitOp;
 use mooseng_core::posix::effects::without_privileges;
 use mooseng_core::posix::rewrites::LOGGED_FACTOR;
 use mooseng_core::posix::{Feature, clip};
-use mooseng_core::{mark, seam};
+use mooseng_core::{mark, seam, shrunk};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -79,7 +79,7 @@ impl WriteBack {
     /// chunkservers anyway.
     fn suits_log(&self, inode: &Inode, flight: &Flight) -> bool {
         let piece = self.limits.inline_bytes_max;
-        if !(1..=piece * PIECES_MAX).contains(&flight.bytes)
+        if !(1..=piece * shrunk!(PIECES_MAX)).contains(&flight.bytes)
             || !self.session.masters_have(Feature::Rewrites)
         {
             return false;

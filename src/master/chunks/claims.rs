@@ -1,6 +1,7 @@
 //! Claims let one task at a time work on a chunk, and bound the number of such tasks.
 
 use crate::Shared;
+use mooseng_core::debug_invariant;
 use mooseng_core::ids::{ServerId, Term};
 use mooseng_core::limits::Limits;
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,7 +78,8 @@ impl Drop for Claim {
     fn drop(&mut self) {
         let mut leader = self.shared.leader_state();
         if leader.term == self.term {
-            leader.claims.chunks.remove(&self.chunk);
+            let was_claimed = leader.claims.chunks.remove(&self.chunk);
+            debug_invariant!(was_claimed, "chunk {} was free while a task had it", self.chunk);
             for load in self.loads.drain(..) {
                 leader.claims.under_way.entry(load).and_modify(|count| *count -= 1);
             }

@@ -174,7 +174,7 @@ impl Reports {
 /// Compares parts of reports with the chunks' rows. Many short reports share a round, so that a new
 /// leader of many servers soon knows them all.
 pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
-    let mut rows_left = shared.limits.report_page * PAGES_IN_ROUND;
+    let mut rows_left = shared.limits.report_page * shrunk!(PAGES_IN_ROUND, 1);
     for _ in 0..REPORTS_MAX {
         let Some((server, report)) = shared.leader_state().reports.next_to_compare() else { break };
         rows_left -= compare(shared, server, report, rows_left).await?;

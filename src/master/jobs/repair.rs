@@ -218,6 +218,7 @@ pub(super) async fn take_step(
     chunk: pb::Chunk,
     step: Repair,
 ) -> Result<(), Refusal> {
+    step.check(&chunk);
     match step {
         Repair::Nothing => {}
         Repair::Seal => seal(shared, &chunk).await?,
@@ -367,6 +368,7 @@ pub(super) fn start_move(
     chunk: &pb::Chunk,
     step: Repair,
 ) -> bool {
+    step.check(chunk);
     let work = Rebuild::of(views, chunk.clone(), step);
     work.is_some_and(|work| start_rebuild(shared, Rebuild { is_move: true, ..work }))
 }

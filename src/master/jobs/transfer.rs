@@ -11,6 +11,7 @@ use mooseng_core::ids::{ChunkId, ServerId};
 use mooseng_core::limits::BLOCK_BYTES;
 use mooseng_core::pb::{self, region_of};
 use mooseng_core::seam::{self, Mono};
+use mooseng_core::shrunk;
 use mooseng_namespace::tables::{Chunks, RegionSettings};
 use mooseng_placement::ServerView;
 use mooseng_tables::Read;
@@ -63,7 +64,9 @@ impl Link {
     /// A slice of this length has taken this time, or has failed.
     fn adapt(&mut self, slice: u64, took: Option<Duration>) {
         self.slice = match took {
-            Some(took) if took < SLICE_TIME / 2 => self.slice.max(slice * 2).min(SLICE_MAX),
+            Some(took) if took < SLICE_TIME / 2 => {
+                self.slice.max(slice * 2).min(shrunk!(SLICE_MAX, SLICE_FIRST))
+            }
             Some(took) if took < SLICE_TIME => return,
             _ => self.slice.min(slice / 2).max(SLICE_MIN),
         };

@@ -18,7 +18,7 @@ use mooseng_core::limits::NOTICE_WAIT_MAX;
 use mooseng_core::pb::{self, Attr, FileKind, Notice};
 use mooseng_core::posix::notices::{self, RecentChanges};
 use mooseng_core::seam::{self, Mono};
-use mooseng_core::{guard, mark, shrunk};
+use mooseng_core::{debug_invariant, guard, mark, shrunk};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use tokio::sync::oneshot;
 
@@ -94,6 +94,14 @@ impl Sharer {
     }
 
     fn queue(&mut self, notice: &Notice, now: Mono) {
+        debug_invariant!(
+            self.acknowledged + self.open.len() as u64 <= self.last,
+            "an acknowledged notice is still open"
+        );
+        debug_invariant!(
+            self.acknowledged.max(FIRST) + self.open.len() as u64 >= self.last,
+            "a notice was dropped before its acknowledgement"
+        );
         self.open.push_back((now, notice.clone()));
         self.last += 1;
         self.waiting = None;

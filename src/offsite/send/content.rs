@@ -77,7 +77,7 @@ impl Run<'_, '_> {
                 Vec::from_iter(batch.into_iter().zip(reader.read(&extents).await))
             })
         });
-        let mut reads = stream::iter(reads).boxed().buffered(BATCHES_AHEAD);
+        let mut reads = stream::iter(reads).boxed().buffered(shrunk!(BATCHES_AHEAD, 1));
         while let Some(batch) = reads.next().await {
             for (piece, read) in batch.expect("a read does not panic") {
                 let bytes = match read {
