@@ -7,8 +7,8 @@ use super::unsaved::Loss;
 use crate::cause::Cause;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::{InodeId, NthSession};
-use mooseng_core::mark;
 use mooseng_core::seam::Mutex;
+use mooseng_core::{debug_invariant, mark};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -66,21 +66,30 @@ impl Dirty {
         if after >= before {
             self.bytes.fetch_add(after - before, Ordering::AcqRel);
         } else {
-            self.bytes.fetch_sub(before - after, Ordering::AcqRel);
+            let all = self.bytes.fetch_sub(before - after, Ordering::AcqRel);
+            debug_invariant!(all >= before - after, "more bytes become clean than were dirty");
             self.room.notify_waiters();
         }
     }
 
-    /// The inode has dirty bytes from now on.
+    /// Lists an inode after a write, for which it must be unlocked. Each writer must call this: the
+    /// thread that has made the inode dirty may not have got here yet, and a sync of the whole mount
+    /// would miss the later write.
     pub fn add(&self, inode: &Arc<Inode>) {
-        self.inodes.lock().insert(inode.id, inode.clone());
+        if !inode.is_listed.load(Ordering::Acquire) {
+            let mut map = self.inodes.lock();
+            map.insert(inode.id, inode.clone());
+            inode.is_listed.store(true, Ordering::Release);
+        }
     }
 
     /// Removes an inode from the list of dirty ones if it has no dirty bytes any more.
     pub fn remove(&self, inode: &Inode) {
         let mut map = self.inodes.lock();
-        let still = inode.lock().is_dirty();
-        if !still {
+        let state = inode.lock();
+        if !state.is_dirty() {
+            inode.is_listed.store(false, Ordering::Release);
+            drop(state);
             map.remove(&inode.id);
         }
     }

@@ -190,11 +190,19 @@ pub struct Inode {
     pub changed: Notify,
     /// Whether the inode was used since the search for an inode to evict last passed it.
     used: AtomicBool,
+    /// Whether [`Dirty`](super::dirty::Dirty) lists the inode. It is cleared only while the state is locked.
+    pub(super) is_listed: AtomicBool,
 }
 
 impl Inode {
     fn new(id: InodeId) -> Inode {
-        Inode { id, state: Mutex::default(), changed: Notify::new(), used: AtomicBool::new(true) }
+        Inode {
+            id,
+            state: Mutex::default(),
+            changed: Notify::new(),
+            used: AtomicBool::new(true),
+            is_listed: AtomicBool::new(false),
+        }
     }
 
     /// Locks the state. The lock must not be held across an await.

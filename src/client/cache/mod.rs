@@ -11,6 +11,8 @@ pub mod extents;
 pub mod file;
 pub mod held_locks;
 pub mod inode;
+#[cfg(all(test, debug_assertions))]
+mod interleavings;
 pub mod invalidate;
 pub mod lasting_names;
 pub mod leases;

@@ -295,8 +295,7 @@ impl Client {
             let change = state.attr.map_or(0, |attr| attr.change);
             let file = state.file();
             let before = file.uncommitted.dirty().bytes();
-            let was_dirty = file.is_dirty();
-            if !was_dirty {
+            if !file.is_dirty() {
                 file.uncommitted.begin_in(self.session.writing());
                 file.based_on = change;
             }
@@ -309,10 +308,8 @@ impl Client {
             }
             let after = file.uncommitted.dirty().bytes();
             self.cache.dirty.changed(before, after);
-            if !was_dirty {
-                drop(state);
-                self.cache.dirty.add(&open.inode);
-            }
+            drop(state);
+            self.cache.dirty.add(&open.inode);
             after >= self.limits.flush_bytes || continued.is_some()
         };
         self.count_bytes(open, Use::Write, len);

@@ -1,5 +1,7 @@
-//! The locks of a simulation, which are counted. A simulated thread must not pause while it holds
-//! one: the next task that wants the lock would block the whole simulation.
+//! The locks of simulations and debug builds.
+//!
+//! They are counted, because a simulated thread must not pause while it holds one: the next task that
+//! wants the lock would block the whole simulation. They also let a test's scheduler switch threads.
 
 use parking_lot::lock_api::{self, GuardNoSend, RawMutex};
 use std::cell::Cell;
@@ -11,8 +13,18 @@ pub type MutexGuard<'a, T> = lock_api::MutexGuard<'a, Counted, T>;
 
 thread_local! {
     static HELD: Cell<u32> = const { Cell::new(0) };
+    static PREEMPT: Cell<Option<fn()>> = const { Cell::new(None) };
 }
 
+/// Runs a test whose threads are coroutines of the calling thread, as those of `shuttle` are. `preempt`
+/// switches to any of them. It is called before each lock, while a lock is taken, and after each unlock.
+pub fn with_preemption(preempt: fn(), test: impl FnOnce()) {
+    PREEMPT.set(Some(preempt));
+    test();
+    PREEMPT.set(None);
+}
+
+#[cfg(feature = "sim")]
 pub(super) fn is_any_held() -> bool {
     HELD.get() > 0
 }
@@ -26,7 +38,15 @@ unsafe impl RawMutex for Counted {
     type GuardMarker = GuardNoSend;
 
     fn lock(&self) {
-        self.0.lock();
+        match PREEMPT.get() {
+            None => self.0.lock(),
+            Some(preempt) => {
+                preempt();
+                while !self.0.try_lock() {
+                    preempt();
+                }
+            }
+        }
         HELD.set(HELD.get() + 1);
     }
 
@@ -39,7 +59,10 @@ unsafe impl RawMutex for Counted {
     unsafe fn unlock(&self) {
         HELD.set(HELD.get() - 1);
         // SAFETY: the caller holds this lock, and so the inner one.
-        unsafe { self.0.unlock() }
+        unsafe { self.0.unlock() };
+        if let Some(preempt) = PREEMPT.get().filter(|_| !std::thread::panicking()) {
+            preempt();
+        }
     }
 }
 

@@ -18,7 +18,7 @@ pub mod work;
 pub mod real;
 pub mod testing;
 
-#[cfg(feature = "sim")]
+#[cfg(any(feature = "sim", debug_assertions))]
 mod locks;
 #[cfg(feature = "sim")]
 mod threads;
@@ -27,12 +27,12 @@ pub use clock::{Mono, now, wall_ns};
 pub use disk::{
     DIRECT_ALIGN, Device, Disk, DiskFile, DiskLock, OpenMode, Space, is_full, is_out_of_files,
 };
-#[cfg(feature = "sim")]
-pub use locks::{Condvar, Mutex, MutexGuard};
+#[cfg(any(feature = "sim", debug_assertions))]
+pub use locks::{Condvar, Mutex, MutexGuard, with_preemption};
 pub use memory::{return_memory, reuse_buffers};
 pub use panics::{catch_panic, contain, keep_running};
 pub use parking_lot::RwLock;
-#[cfg(not(feature = "sim"))]
+#[cfg(not(any(feature = "sim", debug_assertions)))]
 pub use parking_lot::{Condvar, Mutex, MutexGuard};
 pub use pulse::Pulse;
 #[cfg(feature = "sim")]

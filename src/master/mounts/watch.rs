@@ -455,6 +455,30 @@ mod tests {
         (watches, call)
     }
 
+    /// A network thread serves the call while the main thread applies entries.
+    #[test]
+    #[cfg(debug_assertions)]
+    fn a_call_never_sleeps_through_news_from_another_thread() {
+        fn race(bring_news: fn(&Watches)) {
+            let (watches, _) = watching();
+            let (waits, mut call) = shuttle::thread::scope(|scope| {
+                scope.spawn(|| bring_news(&watches));
+                let call = watches.begin(SESSION);
+                (watches.update(&call, &[]), call)
+            });
+            assert!(!waits || call.news.try_recv() == Err(TryRecvError::Closed));
+        }
+
+        let schedules = shuttle::scheduler::RandomScheduler::new_from_seed(1, 500);
+        seam::with_preemption(shuttle::thread::yield_now, || {
+            shuttle::Runner::new(schedules, <_>::default()).run(|| {
+                race(|watches| apply(watches, 1, &[(SESSION, 3)]));
+                race(|watches| watches.recall(&[(SESSION, InodeId(5))]));
+                race(Watches::stop);
+            });
+        });
+    }
+
     #[test]
     fn a_grant_ends_the_wait_and_is_named_until_the_client_has_heard_of_it() {
         let (watches, mut call) = watching();
