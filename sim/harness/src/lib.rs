@@ -21,6 +21,7 @@ mod pool;
 mod recipe;
 pub mod rotation;
 mod run;
+pub mod sequences;
 pub mod sizes;
 pub mod steering;
 pub mod suite;

@@ -5,6 +5,7 @@ use super::{Job, Scenario};
 use madsim::runtime::Runtime;
 use mooseng_sim_world::failure::{self, Failure, Kind};
 use mooseng_sim_world::plan::{self, FaultClass, Plan};
+use mooseng_sim_world::sequences::{self, Sequences};
 use mooseng_sim_world::{stats, trace};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +36,9 @@ pub struct Report {
     pub marks: BTreeMap<String, u64>,
     /// Classes of faults that struck, and how often.
     pub classes: BTreeMap<FaultClass, u64>,
+    /// Which event has followed which on one object.
+    #[serde(default)]
+    pub sequences: Sequences,
     /// The failure that ended the run.
     pub failure: Option<Failure>,
     /// The plan of the run, if it failed.
@@ -56,6 +60,7 @@ impl Report {
             counts: BTreeMap::new(),
             marks: BTreeMap::new(),
             classes: BTreeMap::new(),
+            sequences: Sequences::default(),
             failure: None,
             plan: None,
         }
@@ -107,6 +112,7 @@ pub fn run_here(scenario: &Scenario, job: &Job) -> Report {
             .map(|(name, n)| (name.to_owned(), n))
             .collect(),
         classes: plan::struck(),
+        sequences: sequences::all(),
         plan: failure.is_some().then(plan::recorded),
         failure,
         ..Report::empty(job)

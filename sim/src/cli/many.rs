@@ -3,6 +3,7 @@
 use mooseng_sim::scenarios;
 use mooseng_sim_harness::bank::Asserts;
 use mooseng_sim_harness::commit;
+use mooseng_sim_harness::sequences::SequenceCounts;
 use mooseng_sim_harness::steering::Steering;
 use mooseng_sim_harness::{
     Job, bank as harness_bank, campaign, changes as harness_changes, classes as harness_classes,
@@ -98,6 +99,16 @@ pub fn pairs(seeds: Range<u64>) -> Result<i32, String> {
     let pairs = harness_pairs::Pairs::count(scenarios::EVERYTHING.name, seeds);
     print!("{pairs}");
     Ok(pairs.exit_code())
+}
+
+pub fn sequences(name: &str, seeds: Range<u64>) -> Result<i32, String> {
+    if seeds.end - seeds.start > super::KEPT_MAX {
+        return Err(format!("`sequences` takes {} seeds at most", super::KEPT_MAX));
+    }
+
+    let counts = SequenceCounts::count(super::find(name)?.name, seeds);
+    print!("{counts}");
+    Ok(counts.exit_code())
 }
 
 pub fn sizes(names: &[String], seeds: Range<u64>) -> Result<i32, String> {

@@ -69,6 +69,16 @@ enum Command {
         #[arg(long, value_parser = seeds, default_value = "1..1001")]
         seeds: Range<u64>,
     },
+    /// Counts in how many seeds one event has followed another on the same file, volume, mount or
+    /// disk.
+    Sequences {
+        /// The scenario.
+        #[arg(default_value = "everything")]
+        scenario: String,
+        /// The seeds, as a range without its end.
+        #[arg(long, value_parser = seeds, default_value = "1..301")]
+        seeds: Range<u64>,
+    },
     /// Names the sizes of the library that no run crosses when they are small.
     Sizes {
         /// The scenarios.
@@ -182,6 +192,7 @@ impl Args {
             Command::Replay { file, times, quiet } => one::replay(&file, times, quiet),
             Command::Sweep(args) => many::sweep(&args),
             Command::Pairs { seeds } => many::pairs(seeds),
+            Command::Sequences { scenario, seeds } => many::sequences(&scenario, seeds),
             Command::Sizes { scenarios, seeds } => many::sizes(&scenarios, seeds.clone()),
             Command::Bank(args) => many::bank(&args),
             Command::Changes(args) => many::changes(&args),

@@ -13,6 +13,7 @@ pub mod oracles;
 pub mod plan;
 pub mod rng;
 pub mod scenario;
+pub mod sequences;
 pub mod stats;
 pub mod trace;
 pub mod world;

@@ -345,6 +345,18 @@ impl Cluster {
         stuck(Oracle::Availability, format!("the cluster has not formed after 90 s: {found}"));
     }
 
+    /// Whether the group has a leader and all its members, and no change of them is under way.
+    pub fn has_all_masters(&self, world: &World) -> bool {
+        let Some(leader) = self.leader(world) else { return false };
+        let is_member = |name: &String| {
+            let members = leader.members();
+            self.get(name).is_some_and(|own| members.iter().any(|it| it.node == own.node()))
+        };
+        is_settled(&leader)
+            && self.is_complete(world, &leader)
+            && world.names(Role::Master).iter().all(is_member)
+    }
+
     /// Whether every machine's master is a member, and votes unless it is an observer. One that has
     /// gone on alone votes.
     fn is_complete(&self, world: &World, leader: &RaftNode) -> bool {

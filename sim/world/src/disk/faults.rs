@@ -3,6 +3,7 @@
 use super::{SECTOR, State, gone};
 use crate::plan::{self, FaultClass};
 use crate::rng::Ratio;
+use crate::sequences;
 use crate::trace;
 use std::io;
 use std::time::Duration;
@@ -79,6 +80,25 @@ pub struct Faults {
     /// of calls on files: of those directories whose path, followed by `/`, begins with the text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub only: Option<String>,
+}
+
+impl Faults {
+    /// The events that these faults count as.
+    pub(super) fn events(&self) -> Vec<sequences::Event> {
+        use sequences::Event;
+
+        let fails_writes = !is_never(&self.write_eio)
+            || !is_never(&self.sync_eio)
+            || self.next_write_eio + self.next_sync_eio > 0
+            || self.read_only;
+        let all = [
+            (Event::FailsReads, !is_never(&self.read_eio) || self.next_read_eio > 0),
+            (Event::FailsWrites, fails_writes),
+            (Event::Filled, self.full || self.no_inodes),
+            (Event::Slowed, !is_never(&self.slow) || self.hangs_ms > 0),
+        ];
+        all.into_iter().filter_map(|(event, is_on)| is_on.then_some(event)).collect()
+    }
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's signature")]

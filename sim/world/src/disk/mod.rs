@@ -23,6 +23,7 @@ pub use faults::{Counters, Event, Faults, REFUSED_CALLS};
 
 use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
+use crate::sequences::{self, Object};
 use content::Content;
 use mooseng_core::seam::Disk;
 use mooseng_core::seam::{Mutex, MutexGuard};
@@ -221,6 +222,7 @@ impl SimDisk {
     /// The process was killed (kill -9). The whole page cache survives; only open files without a
     /// name are freed. Call [`SimDisk::fence`] for the next incarnation as well.
     pub fn crash(&self) {
+        self.record(sequences::Event::Crashed);
         let mut state = self.state();
         state.files.values_mut().for_each(|file| file.open = 0);
         state.locks.clear();
@@ -235,6 +237,7 @@ impl SimDisk {
 
     /// A power loss with a chosen outcome.
     pub fn power_loss_as(&self, outcome: Outcome) {
+        self.record(sequences::Event::LostPower);
         let mut state = self.state();
         let State { rng, files, names, counters, .. } = &mut *state;
         let mut unit = 0;
@@ -264,7 +267,20 @@ impl SimDisk {
 
     /// Changes the faults of the disk from now on.
     pub fn set_faults(&self, change: impl FnOnce(&mut Faults)) {
+        let before = self.faults();
         change(&mut self.state().faults);
+
+        let earlier = before.events();
+        for event in self.faults().events().into_iter().filter(|it| !earlier.contains(it)) {
+            self.record(event);
+        }
+    }
+
+    /// Records an event if this is a chunkserver's disk, whose name begins like `s1`.
+    fn record(&self, event: sequences::Event) {
+        if matches!(self.name.as_bytes(), [b's', b'0'..=b'9', ..]) {
+            sequences::record(Object::Disk(self.name.clone()), event);
+        }
     }
 
     /// The current faults.
@@ -330,6 +346,9 @@ impl SimDisk {
             Err(_) => false,
         };
         state.counters.rotten += u64::from(rotten);
+        if rotten {
+            self.record(sequences::Event::Rotted);
+        }
         rotten
     }
 

@@ -9,6 +9,7 @@
 
 use super::{FaultClass, State, lock};
 use crate::rng::{Ratio, Rng};
+use crate::world::here;
 use crate::{stats, trace};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,6 +39,8 @@ pub(super) struct Points {
     seed: u64,
     /// Points that the scenario itself made active, with their rates.
     chosen: BTreeMap<&'static str, Ratio>,
+    /// The machines outside of which a point never fires.
+    confined: BTreeMap<&'static str, Vec<String>>,
     /// Points that the library has passed.
     met: BTreeMap<&'static str, Point>,
 }
@@ -71,6 +74,11 @@ pub fn choose_point(name: &'static str, fires: Ratio) {
     let points = &mut plan.state().points;
     points.chosen.insert(name, fires);
     points.met.entry(name).and_modify(|point| point.fires = fires);
+}
+
+/// Lets this point fire only on these machines, whose programs know how to judge its effect.
+pub fn confine_point(name: &'static str, machines: Vec<String>) {
+    lock().state().points.confined.insert(name, machines);
 }
 
 /// Makes a third of the library's sizes small. Call after the world has begun, and before its
@@ -128,6 +136,10 @@ impl State {
         if !(self.points.on || chosen.is_some()) || self.healed {
             return (None, false);
         }
+        if self.points.confined.get(name).is_some_and(|machines| !machines.contains(&here())) {
+            return (None, false);
+        }
+
         let seed = self.points.seed;
         let mut first = None;
         let point = self.points.met.entry(name).or_insert_with(|| {

@@ -2,10 +2,11 @@
 //! nothing may be left.
 
 use super::administrator::upkeep;
+use super::calls::{self, Extent};
 use super::features::Feature;
 use super::mount::Mount;
 use super::visits::{Step, Trouble, Visitor, trash_of};
-use super::{Stage, VOLUMES};
+use super::{Stage, VOLUMES, restored_files};
 use mooseng_client::ClientConfig;
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::{self, snapshot_cmd::Kind};
@@ -37,13 +38,16 @@ pub enum Job {
     Compare,
     /// The same, but the masters have said that some bytes are lost.
     CompareDamaged,
+    /// Changes some files after a restore, and then compares.
+    ChangeAndCompare,
     RemoveAll,
 }
 
 impl Stage {
     /// Mounts on a new machine, does the job, and unmounts. No call may fail.
     pub async fn audit(self: &Arc<Stage>, job: Job) {
-        super::calls::clear_up(self).await;
+        let extent = if matches!(job, Job::RemoveAll) { Extent::All } else { Extent::Unfinished };
+        calls::clear_up(self, extent).await;
         self.claims.come_to_rest().await;
         let stage = self.clone();
         let number = 100 + self.world.names(Role::Client).len() as u32;
@@ -62,7 +66,8 @@ impl Stage {
                 };
                 let done = match job {
                     Job::RemoveAll => audit.remove_all().await,
-                    _ => audit.compare(stage.volumes()).await,
+                    Job::Compare | Job::CompareDamaged => audit.compare(stage.volumes()).await,
+                    Job::ChangeAndCompare => audit.change_and_compare(&stage).await,
                 };
                 let (path, ino) = audit.at;
                 match done {
@@ -235,6 +240,14 @@ impl Audit<'_> {
             Err(Trouble::Failed(Errno::EIO)) if self.may_lack_bytes => Ok(T::default()),
             other => other,
         }
+    }
+
+    async fn change_and_compare(&mut self, stage: &Stage) -> Step {
+        let rng = stage.world.rng("restored files");
+        restored_files::change(self.visitor.mount, &stage.truth, rng).await?;
+
+        self.visitor.mount.client.drop_caches();
+        self.compare(stage.volumes()).await
     }
 
     async fn compare(&mut self, volumes: &[&str]) -> Step {

@@ -32,6 +32,8 @@ pub enum Feature {
     MovedDisks,
     /// A disk fails, and is replaced while its server runs.
     ReplacedDisks,
+    /// The administrator removes a master that still runs, and its machine joins again.
+    Retirements,
     /// Classes name kinds of disk.
     Tiers,
     Regions,
@@ -59,6 +61,8 @@ pub enum Feature {
     Threads,
     /// Any system call of a chunkserver may lack memory or space.
     FailingCalls,
+    /// Some write-backs of the tenants fail, while their sessions live.
+    FailedWriteBacks,
     /// A chunkserver starts without some of its files.
     LostFiles,
     /// Tenants fill their caches with the homes of others, and compare them in the end.
@@ -95,6 +99,7 @@ pub const LATER: &[Feature] = &[
     Feature::Buckets,
     Feature::Claims,
     Feature::Takeovers,
+    Feature::FailedWriteBacks,
     Feature::OwnerQuotas,
     Feature::Grpc,
 ];
@@ -108,8 +113,6 @@ pub const GENERATORS: &[Feature] = &[
     Feature::Threads,
     Feature::FailingCalls,
     Feature::LostFiles,
-    Feature::Browsing,
-    Feature::LastWrites,
     Feature::Deafness,
     Feature::ScatteredRot,
     Feature::MissedDeadlines,
@@ -130,6 +133,7 @@ impl Feature {
         match self {
             Feature::Regions
             | Feature::ReplacedDisks
+            | Feature::Retirements
             | Feature::Buckets
             | Feature::Limits
             | Feature::Claims
@@ -143,10 +147,10 @@ impl Feature {
             | Feature::ObjectCalls
             | Feature::AdminCalls
             | Feature::LostFiles
-            | Feature::LastWrites
             | Feature::Deafness
             | Feature::MissedDeadlines
             | Feature::FailingCalls
+            | Feature::FailedWriteBacks
             | Feature::Grpc
             | Feature::Tiers
             | Feature::MovedDisks
@@ -160,6 +164,8 @@ impl Feature {
             | Feature::Rebalancing
             | Feature::Drains
             | Feature::Quotas => 3,
+            // Each run ends with these audits.
+            Feature::Browsing | Feature::LastWrites => 6,
             // These come with the features that they use.
             Feature::CloneCommand | Feature::UndoCommand | Feature::DiffCommand => 6,
             _ => 4,
@@ -195,6 +201,7 @@ pub fn count_effects() {
             Feature::Browsing => stats::get(super::caches::COMPARED),
             Feature::Threads => marked("seam: thread overtaken"),
             Feature::FailingCalls => stats::get(mooseng_sim_world::disk::REFUSED_CALLS),
+            Feature::FailedWriteBacks => stats::get(super::tenant::WRITE_BACKS_FAILED),
             Feature::Buckets => stats::get(crate::objects::STORED),
             Feature::OwnerQuotas => stats::get(truth::OWNERS_REFUSED),
             Feature::Grpc => stats::get(mooseng_sim_world::cluster::grpc::ANSWERED),

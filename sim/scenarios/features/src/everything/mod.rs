@@ -31,6 +31,8 @@ mod neighbours;
 mod own_files;
 mod replaced_disk;
 mod restore;
+mod restored_files;
+mod retirements;
 mod sharing;
 mod single_steps;
 mod tenant;
@@ -222,6 +224,13 @@ pub struct Stage {
     resting: AtomicU32,
 }
 
+impl Stage {
+    /// Whether faults may strike now.
+    fn has_faults(&self) -> bool {
+        !self.world.options.faults.kinds.is_empty() && !self.world.frames.is_quiet()
+    }
+}
+
 fn options(seed: u64, features: &Features) -> Options {
     let drawn = Options::draw(seed).with_points();
     let mut rng = Rng::new(seed).fork("everything");
@@ -288,7 +297,7 @@ async fn low_limits(seed: u64) {
     // These bring faults of their own, such as a successor that dies and outlasts the session.
     let faults = {
         use Feature::*;
-        [Regions, Deafness, MissedDeadlines, Backups, Claims, Takeovers, GreyMasters]
+        [Regions, Deafness, MissedDeadlines, Backups, Claims, Takeovers, GreyMasters, Retirements]
     };
     features.0.retain(|it| !faults.contains(it));
     let mut options = options(seed, &features).calm();
@@ -333,10 +342,17 @@ async fn work(options: Options, features: Features) -> Truth {
     }
     let time = Duration::from_millis(world.options.chaos_ms);
     hardware::disturb(&stage);
-    seam::spawn(damage(world.clone(), Arc::new(log.operator(world, cluster)), time));
+    let operator = Arc::new(log.operator(world, cluster));
+    let retiring = has(Feature::Retirements)
+        .then(|| seam::spawn(stage.clone().retire_master(operator.clone())));
+    seam::spawn(damage(world.clone(), operator, time));
     chaos(world.clone(), Budget::of(world), time).await;
     let healed = world.heal().await;
     healed.is_led(|| cluster.leader(world).is_some()).await;
+    if let Some(retiring) = retiring {
+        retiring.await.expect("the master is replaced");
+        stage.masters_become_whole().await;
+    }
     if let Some(sharing) = sharing {
         sharing.await.expect("the administrator of feeds and limits ends");
     }
@@ -369,7 +385,7 @@ async fn work(options: Options, features: Features) -> Truth {
         mooseng_sim_world::oracles::kinds::check(world, cluster).await;
     }
     // A drawn view keeps its snapshot beyond the schedule.
-    calls::clear_up(&stage).await;
+    calls::clear_up(&stage, calls::Extent::Unfinished).await;
     stage.schedules_are_followed().await;
     // A backup may need a chunk that is deleted before its repair, and then gets none. So
     // `restore` does this at its end.
@@ -453,6 +469,14 @@ async fn begin(day: &Day, features: Features) -> (Arc<Stage>, log::Log) {
     }
     if features.has(Feature::Threads) {
         plan::choose_point("seam: work runs as a thread", Ratio::one_in(2));
+    }
+    if features.has(Feature::FailedWriteBacks) {
+        const POINT: &str = "client: write-back fails";
+        plan::choose_point(POINT, Ratio::one_in(30));
+        plan::confine_point(
+            POINT,
+            (1..=world.options.clients).map(|it| format!("c{it}")).collect(),
+        );
     }
     if features.has(Feature::ReplacedDisks) {
         // With settings the servers know their disks by mount points.

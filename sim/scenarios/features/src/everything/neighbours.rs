@@ -40,6 +40,7 @@ impl Tenant {
     pub async fn visit_neighbour(&mut self) -> Step {
         let mut all = self.paths();
         all.retain(|(path, _, is_dir)| !is_dir && !self.is_own(path));
+        self.stage.truth.model().prefer_recent(&mut all, |(_, ino, _)| *ino, &mut self.rng);
         let Some((path, ino, _)) = self.pick(&all) else { return Ok(()) };
         self.calls(ino, format!("read {path}"));
         self.visitor().changing_file(&path, ino).await
@@ -196,12 +197,17 @@ impl Tenant {
         }
     }
 
+    /// Locks a file by a drawn system call. Only for mounts with a kernel.
+    pub async fn take_lock(&mut self, file: File) -> Step {
+        let call = *self.rng.pick(&[LockCall::Flock, LockCall::Description, LockCall::Process]);
+        self.calls(file.ino, format!("lock by {call:?}"));
+        Ok(self.mount.lock(file, call).await?)
+    }
+
     /// O15: a tenant gets the lock only if the last one has given it back, or has lost its session.
     async fn lock(&mut self, journal: File) -> Step {
-        let call = *self.rng.pick(&[LockCall::Flock, LockCall::Description, LockCall::Process]);
-        self.calls(journal.ino, format!("lock by {call:?}"));
         let ended = self.stage.truth.model().ended_sessions(&self.host);
-        self.mount.lock(journal, call).await?;
+        self.take_lock(journal).await?;
         let world = &self.stage.world;
         let model = self.stage.truth.model();
         if model.ended_sessions(&self.host) > ended {

@@ -35,6 +35,7 @@ impl Tenant {
             }
             30..35 if has(Feature::Trash) => self.visit_trash().await,
             35..41 if has(Feature::Snapshots) => self.log().await,
+            41 if has(Feature::Locks) && self.mount.has_kernel() => self.lock_own().await,
             41..46 => self.visit_neighbour().await,
             46..53 => self.sync().await,
             53..61 => self.close_one().await,
@@ -179,6 +180,16 @@ impl Tenant {
             return Err(Trouble::Wrong(file.ino, format!("it gives {why}")));
         }
         stats::count("own files read");
+        Ok(())
+    }
+
+    /// Locks a file until its close, so that all other steps meet locks and their leases.
+    async fn lock_own(&mut self) -> Step {
+        let (at, file) = self.draw_file().await?;
+        // A lock by another system call could wait for this one.
+        if !std::mem::replace(&mut self.home.files[at].is_locked, true) {
+            self.take_lock(file).await?;
+        }
         Ok(())
     }
 
@@ -367,6 +378,7 @@ impl Tenant {
         // A file that is removed while it is written may lack its last bytes in the trash.
         own.is_void |= !is_named;
         own.is_owed_errors = false;
+        own.is_locked = false;
         self.calls(file.ino, "close".to_owned());
         self.mount.close(file).await?;
         self.home.files[at].is_unconfirmed = false;

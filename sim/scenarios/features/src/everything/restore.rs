@@ -1,9 +1,9 @@
 //! A backup is made while faults strike. At the end all masters lose their directories, and the
 //! backup is restored.
 
-use super::Stage;
 use super::audit::Job;
 use super::features::Feature;
+use super::{Stage, calls};
 use mooseng_core::ids::ServerId;
 use mooseng_core::pb::{self, admin_answer::Answer, admin_call::Call};
 use mooseng_core::seam::{Disk, OpenMode};
@@ -11,7 +11,6 @@ use mooseng_master::RestorePlan;
 use mooseng_namespace::backup::{self, Backup};
 use mooseng_namespace::tables::Servers;
 use mooseng_sim_servers::disks::moved_disks;
-use mooseng_sim_world::cluster::full::set_state;
 use mooseng_sim_world::cluster::is_chunkserver;
 use mooseng_sim_world::disk::{DISK_BYTES, SimDisk};
 use mooseng_sim_world::failure::{Oracle, stuck, violation};
@@ -135,20 +134,19 @@ impl Stage {
         self.audit(if unreadable.is_empty() { Job::Compare } else { Job::CompareDamaged }).await;
         Feature::Backups.took_effect();
         // The backup may be from the time of a drain.
-        for (id, row) in self.servers().await {
-            if let Some(leader) =
-                cluster.leader(world).filter(|_| row.state() == pb::ServerState::Draining)
-            {
-                set_state(&leader, id, pb::ServerState::Active).await;
-            }
-        }
+        calls::cancel_drains(self).await;
         for name in &masters[1..] {
             world.empty_disk(name, world.options.seed);
             cluster.survivors.add(name);
             world.restart(name).await;
         }
-        if self.features.has(Feature::ScatteredRot) && unreadable.is_empty() {
-            cluster.converge(world).await;
+        if !unreadable.is_empty() {
+            return;
+        }
+
+        cluster.converge(world).await;
+        self.audit(Job::ChangeAndCompare).await;
+        if self.features.has(Feature::ScatteredRot) {
             self.scatter_rot().await;
         }
     }

@@ -13,12 +13,16 @@ use mooseng_sim_world::cluster::full::{connect_to, mount, upgrade};
 use mooseng_sim_world::disk::SimDisk;
 use mooseng_sim_world::oracles::truth::Content;
 use mooseng_sim_world::rng::Rng;
+use mooseng_sim_world::sequences::{self, Event, Object};
 use mooseng_sim_world::world::NodeContext;
 use mooseng_sim_world::{stats, trace};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+/// The counter of errors that [`Feature::FailedWriteBacks`] has excused.
+pub const WRITE_BACKS_FAILED: &str = "error: a write-back was made to fail";
 
 /// A file of a home.
 #[derive(Default)]
@@ -31,6 +35,8 @@ pub struct Own {
     pub is_unconfirmed: bool,
     /// It has stayed open since the log last had its content, so its descriptor is owed each error.
     pub is_owed_errors: bool,
+    /// The open file has a lock.
+    pub is_locked: bool,
     /// The tenant does not know its content any more.
     pub is_void: bool,
 }
@@ -141,13 +147,21 @@ impl Tenant {
 
     async fn run(mut self) {
         self.forget_home().await;
+        let mut failed_write_backs = 0;
         for number in 0.. {
             // Each step has random numbers of its own, so that it stays the same when `minimise`
             // leaves out another.
             self.rng = self.stage.world.rng(&format!("{} step {number}", self.host));
             tokio::time::sleep(Duration::from_millis(*self.rng.pick(&[1, 10, 60, 150]))).await;
+            let failed = self.losses().write_backs;
+            let has_just_failed = std::mem::replace(&mut failed_write_backs, failed) < failed;
+            if has_just_failed {
+                self.record(Event::WriteBackFailed);
+            }
+            // The successor must report the errors that its predecessor still owes.
+            let in_ten = if has_just_failed { 7 } else { 1 };
             if self.stage.features.has(Feature::Takeovers)
-                && self.rng.fork("takeover").chance(1, 10)
+                && self.rng.fork("takeover").chance(in_ten, 10)
             {
                 self.upgrade().await;
             }
@@ -197,7 +211,12 @@ impl Tenant {
         if upgrade((&self.context, config, export), kernel, |_| {}, fails).await {
             self.mount.client = kernel.client();
             Feature::Takeovers.took_effect();
+            self.record(if fails.is_some() { Event::TakenBack } else { Event::TakenOver });
         }
+    }
+
+    fn record(&self, event: Event) {
+        sequences::record(Object::Mount(self.host.clone()), event);
     }
 
     /// Records the call that begins now, for reports.
@@ -256,6 +275,12 @@ impl Tenant {
                 Some("error: too few chunkservers")
             }
             Trouble::Failed(Errno::ENOSPC) if lacks_servers => Some("error: too few chunkservers"),
+            Trouble::Failed(Errno::EIO) | Trouble::Wrong(..)
+                if self.stage.features.has(Feature::FailedWriteBacks)
+                    && now.write_backs != before.write_backs =>
+            {
+                Some(WRITE_BACKS_FAILED)
+            }
             _ => None,
         }
     }

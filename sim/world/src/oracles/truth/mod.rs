@@ -15,6 +15,7 @@
 
 mod accounts;
 mod content;
+mod events;
 mod feed;
 mod files;
 mod history;
@@ -33,6 +34,7 @@ pub use volumes::{CLONED, REMOVED, RETURNED};
 
 use super::Applies;
 use crate::failure::{Oracle, violation};
+use crate::sequences::{self, Event, Object};
 use crate::world::frames::Watcher;
 use crate::{stats, trace};
 use mooseng_core::errno::Errno;
@@ -43,7 +45,7 @@ use mooseng_tables::View;
 use mooseng_wire::hook::FrameInfo;
 use mooseng_wire::{Call, calls};
 use prost::Message;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -121,6 +123,8 @@ pub struct Model {
     renamed_ns: BTreeMap<u64, u64>,
     /// Inodes of which the masters have refused a commit, with the error.
     refused: BTreeSet<(u64, Errno)>,
+    /// The inodes that the log has touched last, the latest one first.
+    recent: VecDeque<u64>,
 }
 
 /// The oracle. Clones share their model.
@@ -230,6 +234,7 @@ impl Model {
     pub fn go_back(&mut self, to: Moment) {
         self.versions.clear();
         self.now = to;
+        self.happens_within(0, Event::Restored);
         self.index = 0;
     }
 
@@ -240,6 +245,12 @@ impl Model {
             .values()
             .filter(|session| session.host == host && session.has_ended)
             .count()
+    }
+
+    /// The sessions that have not ended, with their hosts.
+    pub fn live_sessions(&self) -> impl Iterator<Item = (u64, &str)> {
+        let live = self.now.sessions.iter().filter(|(_, session)| !session.has_ended);
+        live.map(|(id, session)| (*id, session.host.as_str()))
     }
 
     /// Whether a commit of this inode has ever failed with this error.
@@ -314,6 +325,9 @@ impl Model {
                 let done = reply.resumed_after();
                 let new = Session { host: new.host.clone(), done, ..Session::default() };
                 self.now.sessions.entry(reply.session).or_insert(new);
+                if done > 0 {
+                    self.happens_to_mount(reply.session, Event::SessionResumed);
+                }
             }
             (Kind::EndSession(end), _) => {
                 // The leader repeats the command until a closed session's rows are gone.
@@ -335,11 +349,23 @@ impl Model {
                 let is_same = command.runs.iter().all(|run| form(Some(&run.chunk)) == new);
                 stats::count(if is_same { COMPACTED } else { CONVERTED });
             }
-            (Kind::Feed(command), _) => self.feeds.obey(command),
+            (Kind::Feed(command), _) => {
+                sequences::record(Object::Volume(command.volume), Event::FeedChanged);
+                self.feeds.obey(command)
+            }
             (Kind::Stage(command), _) => self.set_stage(command),
             (Kind::PurgeInode(_), _) => stats::add(PURGED, number),
             (Kind::Snapshot(command), _) => {
                 self.vet_deletion(command, number);
+                match command.kind {
+                    Some(pb::snapshot_cmd::Kind::Take(_)) => {
+                        self.happens_within(command.volume, Event::Snapshotted)
+                    }
+                    Some(pb::snapshot_cmd::Kind::Delete(_)) => {
+                        self.happens_within(command.volume, Event::SnapshotDeleted)
+                    }
+                    _ => {}
+                }
                 self.now.history.obey(&self.now.tree, command, number);
                 // A removal that has overtaken a schedule ignores it.
                 if self.is_removing(command.volume) {
@@ -348,6 +374,7 @@ impl Model {
             }
             (Kind::Usage(command), _) => match &command.kind {
                 Some(pb::usage_cmd::Kind::Limit(limit)) => {
+                    sequences::record(Object::Volume(limit.volume), Event::QuotaSet);
                     self.now.owners.set_limit(limit, self.is_in_use);
                     self.now.accounts.set_limit(limit, self.is_in_use)
                 }
@@ -359,7 +386,10 @@ impl Model {
     }
 
     fn end_session(&mut self, session: u64) {
-        self.now.sessions.entry(session).or_default().has_ended = true;
+        let has_ended = &mut self.now.sessions.entry(session).or_default().has_ended;
+        if !std::mem::replace(has_ended, true) {
+            self.happens_to_mount(session, Event::SessionEnded);
+        }
         self.now.accounts.end_session(session);
     }
 
@@ -373,6 +403,7 @@ impl Model {
             if result.errno == Errno::EDQUOT.get() {
                 stats::count(REFUSED);
                 self.now.vet_refusal(op);
+                self.record_refusal(session, op);
             }
             match &op.op {
                 Some(kind) if result.errno == 0 => self.succeeds(session, (op, kind), result),
@@ -403,6 +434,7 @@ impl Model {
         let is_void = matches!(kind, pb::op::Op::Clone(_)) && result.covered == 0;
         let tree = (self.feeds.are_used() && !is_void).then(|| self.now.tree.clone());
         let done = self.operate(session, kind, result);
+        self.record_events(session, kind, done.as_ref().map(|(ino, _)| *ino));
         tree.inspect(|before| self.feed(session, (op, kind), before));
         let Some((ino, what)) = done else { return };
         if let (pb::op::Op::Create(_) | pb::op::Op::Setattr(_), Some(attr)) = (kind, result.attr) {

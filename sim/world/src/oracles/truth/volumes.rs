@@ -2,6 +2,7 @@
 //! it brings back from the trash. The leader removes only what it was told to.
 
 use super::{Model, ROOT, Tree};
+use crate::sequences::{self, Event, Object};
 use crate::{stats, trace};
 use mooseng_core::pb::{self, VolumeStage, op::Op};
 use std::sync::Arc;
@@ -52,6 +53,7 @@ impl Model {
         let old = self.now.unready.remove(&volume).unwrap_or_default();
         let source = old.descent.clone().unwrap_or_default();
         if stage == VolumeStage::Removing && old.stage() == VolumeStage::Ready {
+            sequences::record(Object::Volume(volume), Event::Removed);
             self.note_removal(volume);
         }
         if stage == VolumeStage::Ready && source.removed.is_some() {
@@ -62,6 +64,7 @@ impl Model {
             // The deletion of the snapshot may have been under way when the clone began.
             if let Some(snapshot) = snapshot {
                 self.vet_clone(volume, &snapshot.tree, source.volume);
+                self.record_copy(volume, &snapshot.tree, source.volume, Event::ClonedFrom);
                 stats::count(CLONED);
             }
         } else {
@@ -122,6 +125,7 @@ impl Model {
         };
         if past.paths(source).iter().all(is_kept) {
             self.vet_clone(volume, past, source);
+            self.record_copy(volume, past, source, Event::Returned);
             return stats::count(RETURNED);
         }
         for (path, ino) in now.tree.paths(volume) {

@@ -2,7 +2,7 @@
 //! that a refused command has changed nothing, that an accepted one has its effect, and that all
 //! that the commands have made can be removed in the end.
 
-use super::{DRAWN, Feature, JUDGED, Stage, commands};
+use super::{DRAWN, Feature, JUDGED, Stage, commands, machines, targets};
 use futures_util::future::join_all;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, VolumeStage, access_request::Kind as Access, admin_call::Call};
@@ -13,7 +13,6 @@ use mooseng_raft::RaftNode;
 use mooseng_sim_support::admin_calls::about_history;
 use mooseng_sim_world::failure::{Oracle, stuck, violation};
 use mooseng_sim_world::oracles::truth::ROOT;
-use mooseng_sim_world::rng::Rng;
 use mooseng_sim_world::{plan, stats, trace};
 use mooseng_tables::Read;
 use std::collections::BTreeMap;
@@ -155,11 +154,11 @@ pub async fn command(stage: Arc<Stage>) {
         let mut rng = stage.world.rng(&format!("drawn command {number}"));
         calm_steps += u32::from(stage.world.frames.is_quiet());
         if calm_steps > CALM_STEPS {
-            return;
+            return machines::end_drains(&stage).await;
         }
         sleep(Duration::from_millis(*rng.pick(&[1, 1, 30, 300]))).await;
         let mut calls = vec![commands::draw(&mut rng)];
-        name_existing_snapshot(&stage, &mut calls[0], &mut rng);
+        targets::aim(&stage, &mut calls[0], &mut rng);
         match rng.below(4) {
             0 => calls.push(calls[0].clone()),
             1 => calls.push(commands::draw(&mut rng)),
@@ -168,30 +167,6 @@ pub async fn command(stage: Arc<Stage>) {
         if !plan::skips("administrator") && step(&stage, &calls).await.is_none() {
             settle(&stage).await;
         }
-    }
-}
-
-/// No alphabet has the names that the leader gives, so half of the clones take their source from the
-/// snapshots that exist.
-fn name_existing_snapshot(stage: &Stage, call: &mut Call, rng: &mut Rng) {
-    let Call::Volume(pb::VolumeRequest { kind: Some(Volume::Create(new)), .. }) = call else {
-        return;
-    };
-    let now = &stage.truth.model().now;
-    let mut sources = Vec::new();
-    for (path, ino) in now
-        .tree
-        .paths(ROOT)
-        .iter()
-        .filter(|it| it.0.starts_with(commands::TOP) && it.0 != commands::TOP)
-    {
-        for snapshot in now.history.snapshots.values().filter(|it| it.volume == *ino) {
-            let name = snapshot.name.clone().into();
-            sources.push(pb::Descent { path: path.clone().into(), name, ..Default::default() });
-        }
-    }
-    if !sources.is_empty() && rng.chance(1, 2) {
-        new.source = Some(rng.pick(&sources).clone());
     }
 }
 
@@ -238,8 +213,16 @@ fn doom_snapshots(stage: &Stage) {
     stage.truth.model().now.history.doomed.extend(commands::NAMES.map(str::to_owned));
 }
 
+/// Which volumes [`clear_up`] removes.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Extent {
+    /// Views, and volumes that the leader fills or removes. The others stay for the audit.
+    Unfinished,
+    All,
+}
+
 /// Removes the exports, snapshots and volumes that the commands have made.
-pub async fn clear_up(stage: &Stage) {
+pub async fn clear_up(stage: &Stage, extent: Extent) {
     if !stage.features.has(Feature::AdminCalls) {
         return;
     }
@@ -256,6 +239,9 @@ pub async fn clear_up(stage: &Stage) {
                     Call::Access(pb::AccessRequest { kind })
                 }
                 Thing::Snapshot(path, name) => about_history(&path, History::Delete(name.into())),
+                Thing::Volume(path) if extent == Extent::Unfinished && is_ready(stage, &path) => {
+                    continue;
+                }
                 Thing::Volume(path) => {
                     let kind = Some(Volume::Remove(Default::default()));
                     Call::Volume(pb::VolumeRequest {
@@ -275,4 +261,9 @@ pub async fn clear_up(stage: &Stage) {
         sleep(Duration::from_secs(1)).await;
     }
     stuck(Oracle::ApiModel, format!("these cannot be removed:\n  {}", answers.join("\n  ")));
+}
+
+fn is_ready(stage: &Stage, path: &str) -> bool {
+    let now = &stage.truth.model().now;
+    now.tree.find(ROOT, path).is_some_and(|volume| !now.unready.contains_key(&volume))
 }

@@ -1,6 +1,6 @@
 //! Draws each command of an administrator. Those about volumes, snapshots, classes and exports name
-//! a few of their own. Those that would spend the budget of faults name a machine that does not exist;
-//! the faults of the run give them in earnest.
+//! a few of their own. Those that remove a machine name one that does not exist, until `targets` aims
+//! them.
 
 use bytes::Bytes;
 use mooseng_core::pb::{self, access_request, admin_call::Call, snapshot_cmd, volume_request};
@@ -74,10 +74,10 @@ pub fn draw(rng: &mut Rng) -> Call {
         1 LoseRegion(pb::LoseRegionRequest { region: name(rng), home: name(rng) }),
         1 AddMaster(pb::AddMasterRequest { address: name(rng) }),
         1 RemoveMaster(pb::RemoveMasterRequest { node: UNKNOWN }),
-        1 DrainServer(pb::DrainServerRequest { server: UNKNOWN, ..Default::default() }),
-        1 RemoveServer(pb::RemoveServerRequest { server: UNKNOWN }),
-        1 DrainDisk(pb::DrainDiskCmd { server, disk, ..Default::default() }),
-        1 Evict(pb::EvictRequest { session: UNKNOWN }),
+        3 DrainServer(pb::DrainServerRequest { server: UNKNOWN, ..Default::default() }),
+        3 RemoveServer(pb::RemoveServerRequest { server: UNKNOWN }),
+        2 DrainDisk(pb::DrainDiskCmd { server, disk, ..Default::default() }),
+        2 Evict(pb::EvictRequest { session: UNKNOWN }),
         1 Backup(pb::BackupRequest { backup: UNKNOWN, after: disk }),
         1 FinishRestore(pb::FinishRestoreRequest { lost: vec![server], confirmed: true }),
         // A master passes the first on for each new process of the run. The administrator in `sharing`
@@ -123,8 +123,7 @@ fn access(rng: &mut Rng) -> access_request::Kind {
         1 Token(pb::TokenRequest { role: pb::NodeRole::Client.into(), rotate: true }),
         1 Admit(pb::AdmitRequest { code: name(rng), confirmed: true, like: name(rng) }),
         1 Revoke(path(rng)),
-        // The credentials with which the run adds machines name the first root.
-        never Rotate
+        2 Rotate(Default::default()),
     }
 }
 

@@ -10,9 +10,12 @@ mod commands;
 mod deadlines;
 mod expected;
 mod library;
+mod machines;
 mod objects;
+mod targets;
 
-pub use admin::{REFUSALS, clear_up, command, set_up};
+pub use admin::{Extent, REFUSALS, clear_up, command, set_up};
+pub use machines::cancel_drains;
 
 use super::Stage;
 use super::features::Feature;
