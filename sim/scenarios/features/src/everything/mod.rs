@@ -405,19 +405,24 @@ async fn work(options: Options, features: Features) -> Truth {
             chunks::check(world, cluster).await;
         }
     }
-    stage.clear_up().await;
-    cluster.converge(world).await;
-    chunks::check(world, cluster).await;
-    stage.strike_at_the_end().await;
-    if stage.features.has(Feature::LastWrites) {
-        stage.disks_take_data().await;
-    }
-    if stage.features.has(Feature::UnevenServers) {
-        stage.fill_up(&day).await;
-    }
+    clear_up_and_refill(&stage, &day).await;
+
     world.count_disk_faults();
     features::count_effects();
     stage.truth.clone()
+}
+
+/// Removes all files, and then checks that the empty cluster takes new ones.
+async fn clear_up_and_refill(stage: &Arc<Stage>, day: &Day) {
+    stage.clear_up().await;
+    stage.cluster.converge(&stage.world).await;
+    chunks::check(&stage.world, &stage.cluster).await;
+
+    stage.strike_at_the_end().await;
+    stage.disks_take_data().await;
+    if stage.features.has(Feature::UnevenServers) {
+        stage.fill_up(day).await;
+    }
 }
 
 /// Adds the machines of the tenants and of the other programs that change files.
