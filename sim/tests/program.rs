@@ -181,7 +181,7 @@ fn a_failure_is_minimised_and_replays() {
 /// others.
 #[test]
 fn a_minimised_plan_keeps_the_faults_that_the_failure_needs() {
-    let planted = ["raft_chaos", "--bug", "OPERATION_APPLIED_TWICE"];
+    let planted = ["raft_chaos", "--bug", "OPERATION_APPLIED_TWICE", "--no-asserts"];
     let seeds = seeds_that_print(&planted, &["Correctness: O1 Linearizability", "fault: kill"]);
     // The failure of one seed may need all of its few strikes.
     let shrinks = |seed: String| loses_strikes(&[&planted[..], &["--seed", &seed]].concat());
@@ -320,11 +320,12 @@ fn timeline(dir: &Dir) -> String {
             &seed.to_string(),
             "--bug",
             "OPERATION_APPLIED_TWICE",
+            // An assertion of the library would find the bug before an oracle does.
+            "--no-asserts",
             "-o",
             &file,
         ])
     };
-    // In some seeds an assertion of the library finds the bug before an oracle does.
     assert!((1..20).map(run).any(|(code, _)| code == 12), "no oracle finds the bug");
     std::fs::read_to_string(&file).expect("a page")
 }
