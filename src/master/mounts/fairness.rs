@@ -33,8 +33,34 @@ impl Neighbours {
         }
     }
 
+    /// Forgets a session that has ended, because it waits for nothing any more.
+    pub(super) fn forget(&mut self, session: SessionId) {
+        for batch in &mut self.0 {
+            batch.take_if(|it| it.session == session);
+        }
+    }
+
     /// Whether another session than this one has lately sent a short batch.
     pub(super) fn any_beside(&self, session: SessionId, now: Mono) -> bool {
         self.0.iter().flatten().any(|it| it.session != session && now.since(it.at) < NEIGHBOUR_FOR)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ended_session_is_no_neighbour() {
+        let [ended, staying, storming] = [1, 2, 3].map(SessionId);
+        let now = Mono(1);
+        let mut neighbours = Neighbours::default();
+        neighbours.add(staying, 1, now);
+        neighbours.add(ended, 1, now);
+
+        neighbours.forget(ended);
+
+        assert!(!neighbours.any_beside(staying, now));
+        assert!(neighbours.any_beside(storming, now));
     }
 }

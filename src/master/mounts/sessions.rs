@@ -290,6 +290,7 @@ pub(crate) fn ended(shared: &Shared, session: SessionId) {
     shared.leader_state().parts.forget(session);
     shared.leader_state().departures.note(session, false);
     shared.watches.end(session);
+    shared.neighbours.lock().forget(session);
 }
 
 /// The session's open chunks, which its end seals.
