@@ -17,6 +17,8 @@ const SPARE_PART: u64 = 20;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Beat {
     at: Mono,
+    /// Since when the server has been alive without a break.
+    alive_since: Mono,
     incarnation: u64,
     disks: Vec<pb::DiskStatus>,
     /// Since when the server has reported only that it is starting; `None` once it serves.
@@ -155,7 +157,10 @@ impl Beats {
             }
         }
         self.count_sharers(&mut disks, limits);
-        let mut beat = Beat { at: clock(), incarnation, disks, ..Beat::default() };
+        let at = clock();
+        let unbroken = self.get(server).filter(|_| self.alive(server, limits));
+        let alive_since = unbroken.map_or(at, |beat| beat.alive_since);
+        let mut beat = Beat { at, alive_since, incarnation, disks, ..Beat::default() };
         let kinds = std::collections::BTreeSet::from_iter(beat.takers().map(|disk| &disk.kind));
         let of = |kind: &String| room(kind, beat.takers().filter(|disk| disk.kind == *kind));
         beat.kinds = kinds.into_iter().map(of).collect();
@@ -210,6 +215,20 @@ impl Beats {
     /// for that long.
     pub(crate) fn alive(&self, server: ServerId, limits: &Limits) -> bool {
         self.silence(server) < limits.server_suspect && !self.starting(server)
+    }
+
+    /// Whether `server` has sent heartbeats for `server_suspect` while `silent` has sent none. Until
+    /// then both may be behind one link that has just failed or come back.
+    pub(crate) fn has_outlasted(
+        &self,
+        server: ServerId,
+        silent: ServerId,
+        limits: &Limits,
+    ) -> bool {
+        let silent_since = self.get(silent).map_or(self.since, |beat| beat.at);
+        self.get(server).is_some_and(|beat| {
+            beat.at.since(beat.alive_since.max(silent_since)) >= limits.server_suspect
+        })
     }
 
     /// How many servers have sent a heartbeat within `server_suspect`.

@@ -374,6 +374,13 @@ pub(super) fn start_move(
 }
 
 fn start_rebuild(shared: &Arc<Shared>, work: Rebuild) -> bool {
+    let waits = work.region.is_some()
+        && pending(shared, &work.chunk)
+            .is_ok_and(|pending| transfer::awaits_begun(shared, &work, &pending));
+    if guard!(COPY_RESTARTS_ON_FIRST_SERVER, waits) {
+        return false;
+    }
+
     let sources = work.sources.iter().map(|source| Load::Source(ServerId(source.server)));
     let loads = match work.region.clone().filter(|_| work.is_copy) {
         Some(region) => vec![Load::CopyInto(region)],

@@ -104,6 +104,22 @@ pub(crate) fn begun(
     })
 }
 
+/// Whether the rebuild should wait for a silent server that has an unfinished replica for it. The
+/// servers of a region fall silent and return one by one, and another target would start from zero.
+pub(super) fn awaits_begun(shared: &Shared, work: &Rebuild, pending: &[pb::Replica]) -> bool {
+    let Some(to) = &work.region else { return false };
+    let Ok(servers) = chunkservers::views(shared) else { return false };
+
+    pending.iter().any(|begun| {
+        let id = ServerId(begun.server);
+        let is_silent = servers.get(&id).is_some_and(|view| view.counts() && !view.alive);
+        begun.shard == work.shard
+            && region(&servers, begun.server) == to
+            && is_silent
+            && !shared.leader_state().beats.has_outlasted(work.target, id, &shared.limits)
+    })
+}
+
 /// Has `replica` built in the region `to`. After an error its server keeps what it has, for the
 /// next attempt.
 pub(super) async fn build(

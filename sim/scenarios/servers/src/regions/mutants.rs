@@ -30,6 +30,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "status leaves open chunks out of what is behind";
     LATER_COPY_COUNTS_AS_SYNCED in [region_copies 24]:
         "a copy that is made later counts for a synced write that must survive a region";
+    COPY_RESTARTS_ON_FIRST_SERVER in [slow_region_copy 8]:
+        "a half-finished copy starts again on the server of its region that returns first";
     EPOCHS_EXCHANGE_ENTRIES in [master_goes_alone 8]:
         "masters of two epochs take entries from each other";
     NEW_EPOCH_REUSES_IDS in [master_goes_alone 8]:

@@ -7,18 +7,22 @@
 //! no more is lost than `status` has shown, and nothing if the class survives a region (O3); O6.
 //! Not checked: other faults at the same time (`region_chaos`).
 
+use mooseng_core::ids::ServerId;
 use mooseng_core::pb;
+use mooseng_namespace::tables::PendingReplicas;
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine};
 use mooseng_sim_support::files::{calm, create};
 use mooseng_sim_support::region_steps::{
     FAR_BYTES, FAR_READS, FarReads, Synced, burns, file_bytes, read, write,
 };
+use mooseng_sim_world::cluster::rows::machine;
 use mooseng_sim_world::failure::{Oracle, stuck, violation};
 use mooseng_sim_world::oracles::chunks;
 use mooseng_sim_world::oracles::liveness::CONVERGED;
 use mooseng_sim_world::scenario::Scenario;
 use mooseng_sim_world::world::regions::{Distances, REGIONS};
 use mooseng_sim_world::{stats, trace};
+use mooseng_tables::Read;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -166,6 +170,14 @@ async fn crossed(bytes: u64) {
     }
 }
 
+/// The machine that is receiving the only unfinished copy.
+fn target_of_copy(day: &Day) -> String {
+    let view = day.cluster.calm_view(&day.world);
+    let mut pending = view.range::<PendingReplicas>(&Default::default(), None).flatten();
+    let copy = pending.find_map(|(_, row)| row.replica).expect("a copy is under way");
+    machine(&day.world, &view, ServerId(copy.server))
+}
+
 async fn slow(seed: u64) {
     let bytes_per_second = [SLOW_RATE, 125_000_000, 125_000_000];
     let calm = CalmDay::new(seed).chunkservers(6).production_limits();
@@ -182,13 +194,17 @@ async fn slow(seed: u64) {
     }
     let (us, others) = world.region(1);
     let leader = [day.leader().await];
+    let target = target_of_copy(&day);
+    let (last, first): (Vec<_>, Vec<_>) = us.iter().cloned().partition(|name| *name == target);
     world.cut(&us, &others);
     if seed % 2 == 1 {
         day.kill(&leader);
     }
     sleep(Duration::from_secs(20)).await;
-    world.join(&us, &others);
+    world.join(&first, &others);
     day.restart(&leader).await;
+    sleep(Duration::from_secs(1)).await;
+    world.join(&last, &others);
     cluster.has_quorum(world, CONVERGED).await;
     catches_up(&day, 1, PATIENCE).await;
     let once = stats::get(FAR_BYTES);
