@@ -40,6 +40,8 @@ pub struct Node {
     pub xattrs: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Number of open handles.
     pub opens: u32,
+    /// Whether it was created without a name, and may still get its first one.
+    pub is_linkable: bool,
 }
 
 /// The filesystem.
@@ -143,6 +145,23 @@ impl ModelFs {
         self.handles.insert(handle, (client, ino));
         self.next_handle += 1;
         Ok(handle)
+    }
+
+    /// Creates a regular file without a name, as O_TMPFILE does. The directory does not change.
+    pub fn create_nameless(
+        &mut self,
+        parent: Ino,
+        ino: Ino,
+        mode: u32,
+        (uid, gid): (u32, u32),
+    ) -> Result<(), Errno> {
+        let dir = self.live_dir(parent, b"x")?;
+        let gid = if dir.mode & 0o2000 != 0 { dir.gid } else { gid };
+        let new = node(Kind::Regular, mode & 0o7777, (uid, gid), self.now);
+
+        self.nodes.insert(ino, Node { nlink: 0, is_linkable: true, ..new });
+        self.next_ino = self.next_ino.max(ino + 1);
+        Ok(())
     }
 
     /// Gives a new file this many zeros as its first content, which does not change its times.
@@ -367,7 +386,7 @@ impl ModelFs {
         if node.kind == Kind::Directory {
             return Err(Errno::EPERM);
         }
-        if node.nlink == 0 {
+        if node.nlink == 0 && !(node.is_linkable && node.opens > 0) {
             return Err(Errno::ENOENT);
         }
         if node.nlink >= LINKS_MAX {
@@ -375,6 +394,7 @@ impl ModelFs {
         }
         self.node_mut(parent)?.entries.insert(name.to_vec(), ino);
         self.touch(parent);
+        self.node_mut(ino)?.is_linkable = false;
         self.change(ino, |node| node.nlink += 1)
     }
 
@@ -641,5 +661,6 @@ fn node(kind: Kind, mode: u32, (uid, gid): (u32, u32), now: i64) -> Node {
         entries: BTreeMap::new(),
         xattrs: BTreeMap::new(),
         opens: 0,
+        is_linkable: false,
     }
 }

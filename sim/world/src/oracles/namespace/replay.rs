@@ -323,6 +323,14 @@ impl Replay {
     fn create(&mut self, session: u64, op: &pb::CreateOp) -> Result<Expected, Errno> {
         let ranges = self.granted.get(&session);
         let granted = ranges.is_some_and(|all| all.iter().any(|range| range.contains(&op.inode)));
+        let usable = granted && !self.fs.nodes().contains_key(&op.inode);
+        // A mount rescues unsaved data into such a file.
+        if op.nameless && usable {
+            self.fs.create_nameless(op.parent, op.inode, op.mode, (op.uid, op.gid))?;
+            self.pin(session, op.inode)?;
+            return Ok(self.attrs(Some(op.inode), None));
+        }
+
         let create = FsOp::Create {
             parent: op.parent,
             name: op.name.to_vec(),
@@ -333,7 +341,6 @@ impl Replay {
             gid: op.gid,
             target: op.target.to_vec(),
         };
-        let usable = granted && !self.fs.nodes().contains_key(&op.inode);
         let done = if usable {
             self.fs.apply(&create)
         } else {
