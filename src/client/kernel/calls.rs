@@ -260,6 +260,8 @@ struct Retry {
     kind: Kind,
     /// The name that led to that request's inode, until the thread looks it up again.
     stale_name: Option<Name>,
+    /// Other directories in which the second attempt has looked that name up.
+    searched: Vec<InodeId>,
     /// If the thread is in a rename, it has got the source since then.
     began: Mono,
     /// When the request got ESTALE, or the end of the latest wait for the masters.
@@ -348,11 +350,23 @@ impl Callers {
         }
     }
 
-    /// Whether this lookup repeats a call. Only one lookup of a call does.
+    /// Whether this lookup repeats a call. Only one lookup in each directory does.
+    ///
+    /// The name counts in any directory, because its own may have been replaced. But only there does
+    /// it end the search: a directory further up in the path may have the same name.
     pub(super) fn take_repeat(&self, call: Call, name: &[u8]) -> Option<Repeat> {
         let mut retries = (call.attempt == Attempt::Second).then(|| self.retries.lock())?;
         let retry = retries.get_mut(&call.caller.thread)?;
-        retry.stale_name.take_if(|(_, stale)| stale == name)?;
+        let (dir, _) = retry.stale_name.as_ref().filter(|(_, stale)| stale == name)?;
+        if retry.searched.contains(&call.ino) {
+            return None;
+        }
+
+        if guard!(PARENT_OF_SAME_NAME_ENDS_REPEAT, *dir != call.ino) {
+            retry.searched.push(call.ino);
+        } else {
+            retry.stale_name = None;
+        }
         Some(Repeat { after: retry.kind, began: retry.began })
     }
 
@@ -425,7 +439,15 @@ impl Callers {
             all.retain(|_, retry| retry.is_recent());
         }
         let now = now();
-        let retry = Retry { kind, stale_name, began: now, since: now, absent: None, asked: now };
+        let retry = Retry {
+            kind,
+            stale_name,
+            searched: Vec::new(),
+            began: now,
+            since: now,
+            absent: None,
+            asked: now,
+        };
         all.insert(caller, retry);
         self.count.store(all.len(), Relaxed);
     }

@@ -256,6 +256,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a call fails on a file that another mount has replaced, if the mount cannot see system calls";
     CHECK_OF_PARENT_ENDS_REPEAT in [replaced_twice_unseen 4]:
         "such a call fails if the kernel checks the permissions of a parent when it repeats the call";
+    PARENT_OF_SAME_NAME_ENDS_REPEAT in [replaced_twice_unseen 4]:
+        "such a call fails if the file has the same name as its directory";
     KERNEL_KEEPS_STAND_IN in [replaced_twice_unseen 4]:
         "a repeated call looks its name up twice, and gets another stand-in if the file is replaced again";
     OLD_KERNEL_KEEPS_FORMER_NAME in [replaced_unseen 4]:

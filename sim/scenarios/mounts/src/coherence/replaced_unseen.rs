@@ -184,8 +184,14 @@ async fn stat_beside_replacements(machine: Machine) {
     let (mut renamer, user) = (renaming.process(), using.process());
     let mut rng = machine.rng("delays");
 
-    for round in 0..ROUNDS {
-        let [name, first, second] = ["file", "first", "second"].map(|it| format!("{it}{round}"));
+    for round in 0..ROUNDS * 2 {
+        // In odd rounds the file has the name of its directory.
+        let dir = if round.is_multiple_of(2) { String::new() } else { format!("file{round}/") };
+        if let Some(dir) = dir.strip_suffix('/') {
+            calm(renamer.mkdir(dir).await);
+        }
+        let [name, first, second] =
+            ["file", "first", "second"].map(|it| format!("{dir}{it}{round}"));
         for path in [&first, &second] {
             let file = calm(renamer.open(path, O_CREAT | O_RDWR).await);
             calm(renamer.close(file).await);
