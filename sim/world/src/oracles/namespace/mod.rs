@@ -287,6 +287,17 @@ impl State {
                 call.op = effect.op.clone();
             }
         }
+
+        // A resumed session repeats an answer without the lease that it no longer has.
+        let was_resumed = |key: &Key| self.resumed.values().any(|(old, _)| *old == key.0);
+        for effect in &effects.log {
+            let call = effect.key.filter(was_resumed).and_then(|key| changes.get_mut(&key));
+            if let Some(Call { fate: Fate::Answered { out: Answer::Change(seen), .. }, .. }) = call
+                && let Some(Answer::Change(first)) = &effect.out
+            {
+                seen.holds |= first.holds;
+            }
+        }
         Ok(History { changes, reads: self.reads, log: effects.log, end })
     }
 }
