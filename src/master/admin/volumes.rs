@@ -303,7 +303,8 @@ async fn like(shared: &Shared, new: &pb::NewVolume) -> Result<VolumeRow, Failure
         recipe: new.recipe.clone(),
         ..Default::default()
     };
-    if new.is_view && new.source.as_ref().is_none_or(|it| it.name.is_empty()) {
+    let is_snapshot = |it: &pb::Descent| !it.name.is_empty() && it.removed.is_none();
+    if new.is_view && !new.source.as_ref().is_some_and(is_snapshot) {
         return Err(Failure::invalid("a view needs a snapshot as its source"));
     }
     let Some(named) = &new.source else { return Ok(row) };

@@ -68,6 +68,11 @@ async fn run(seed: u64) {
     tokio::time::sleep(Duration::from_secs(12)).await;
     change_volume(Kind::Remove(pb::EmptyRow {})).await;
 
+    // A view needs a snapshot. Its refusal must leave the volume in the trash.
+    let view = Kind::Create(pb::NewVolume { is_view: true, ..removed_at(VOLUME) });
+    let refusal = cluster.ask(world, about_volume(VOLUME, view)).await.expect_err("a refusal");
+    assert!(refusal.contains("a view needs a snapshot"), "{refusal}");
+
     change_volume(Kind::Create(removed_at(VOLUME))).await;
     day.program(4, compare).ends(CONVERGED, "the volume is not listed").await;
 }
