@@ -19,6 +19,8 @@ use tokio::time::{sleep, timeout};
 
 /// Longest time for a takeover, with all its pauses.
 const HANDED_WITHIN: Duration = Duration::from_secs(60);
+/// Longest wait for files that the mount has to rescue. A rescue that takes longer lacks room.
+const RESCUED_WITHIN: Duration = Duration::from_secs(10);
 /// The longest time of the first pause, and of later ones.
 const PAUSES: [Duration; 2] = [Duration::from_millis(400), Duration::from_millis(800)];
 /// Shortest time between two pauses.
@@ -90,6 +92,7 @@ impl Frontend {
             let mut longest = PAUSES[0];
             while self.client.session.nonce() == nonce {
                 self.shed().await;
+                self.await_rescues().await?;
                 let began = seam::now();
                 attempt.set_paused(true);
                 tokio::select! {
@@ -125,6 +128,21 @@ impl Frontend {
             }
             backoff.wait().await;
         }
+    }
+
+    /// Unsaved files exist only in this process, so no pause could end while one of them waits.
+    async fn await_rescues(&self) -> Result<(), &'static str> {
+        let unsaved = &self.client.cache.unsaved;
+        let until = seam::now() + RESCUED_WITHIN;
+        while guard!(TAKEOVER_PAUSES_BESIDE_RESCUE, !unsaved.waiting().is_empty()) {
+            if seam::now() >= until {
+                return Err(
+                    "the mount holds unsaved files that it cannot rescue yet: its log says why",
+                );
+            }
+            sleep(REST).await;
+        }
+        Ok(())
     }
 
     /// `None` if a system call is half done, of which a successor would not know.

@@ -174,6 +174,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "deleted chunks fill the leader's list of bad replicas";
     TAKING_BACK_NEEDS_SESSION in [slow_failed_takeover 4]:
         "after a failed takeover the old process cannot take back a mount whose session has ended";
+    TAKEOVER_PAUSES_BESIDE_RESCUE in [takeover_beside_rescue 4]:
+        "a takeover pauses the mount again and again for a minute, although an unsaved file prevents it";
     REFUSED_MOUNT_AWAITS_SESSION in [refused_writer 4]:
         "the writes of a mount that the masters refuse wait for a session until their deadline";
     FULL_QUEUE_SLOWS_TIERING in [full_tiering_queue 4]:

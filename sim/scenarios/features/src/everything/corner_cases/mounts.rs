@@ -5,17 +5,21 @@
 
 use super::begin_with_identity;
 use crate::everything::coincidences::{self, ARRANGED, with_kernel};
-use mooseng_core::pb::{self, access_request::Kind};
+use bytes::Bytes;
+use mooseng_core::pb::{self, access_request::Kind, admin_call::Call};
+use mooseng_sim_support::admin_calls::evict;
 use mooseng_sim_support::calm_day::{CalmDay, Machine};
 use mooseng_sim_support::files::{calm, create, written};
 use mooseng_sim_support::strikes::masters_know_rules;
 use mooseng_sim_world::cluster::full::{connect_to, upgrade};
 use mooseng_sim_world::failure::{Oracle, violation};
+use mooseng_sim_world::kernel::{O_CREAT, O_RDWR};
 use mooseng_sim_world::oracles::liveness::CONVERGED;
 use mooseng_sim_world::scenario::Scenario;
 use mooseng_sim_world::stats;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 pub const SLOW_FAILED_TAKEOVER: Scenario = Scenario {
     name: "slow_failed_takeover",
@@ -28,6 +32,13 @@ pub const REFUSED_WRITER: Scenario = Scenario {
     name: "refused_writer",
     about: "a program writes to an open file after the export of its mount was removed",
     run: |seed| Box::pin(refused_writer(seed)),
+    ..coincidences::SCENARIO
+};
+
+pub const TAKEOVER_BESIDE_RESCUE: Scenario = Scenario {
+    name: "takeover_beside_rescue",
+    about: "a new process wants a mount whose unsaved file has no room for its rescue",
+    run: |seed| Box::pin(takeover_beside_rescue(seed)),
     ..coincidences::SCENARIO
 };
 
@@ -81,5 +92,57 @@ async fn refused_writer(seed: u64) {
 
     day.steps.reach(REFUSED);
     program.ends(Duration::from_secs(10), "the sync of a refused mount does not fail").await;
+    stats::count(ARRANGED);
+}
+
+/// O7: the old process refuses soon, and keeps the file until there is room.
+async fn takeover_beside_rescue(seed: u64) {
+    const CREATED: u8 = 1;
+    const LIMITED: u8 = 2;
+    const WRITTEN: u8 = 3;
+    const EVICTED: u8 = 4;
+    const REFUSED: u8 = 5;
+    let day = CalmDay::new(seed).begin().await;
+    masters_know_rules(&day).await;
+    let limit_inodes = async |inodes| {
+        let request = pb::QuotaRequest { inodes: Some(inodes), ..Default::default() };
+        day.cluster.ask(&day.world, Call::Quota(request)).await.expect("a leader");
+    };
+
+    let program = day.program(1, |mut machine: Machine| async move {
+        Arc::make_mut(&mut machine.config.limits).dirty_age_max = Duration::from_secs(60);
+        let mut mount = with_kernel(&machine).await;
+        let file = calm(mount.open("/file", O_RDWR | O_CREAT).await);
+        calm(mount.fsync(file).await);
+        machine.steps.reach(CREATED);
+
+        machine.steps.wait_for(LIMITED).await;
+        calm(mount.write(file, 0, &Bytes::from_static(b"unsaved")).await);
+        machine.steps.reach(WRITTEN);
+
+        machine.steps.wait_for(EVICTED).await;
+        assert!(mount.fsync(file).await.is_err(), "the bytes have lost their session");
+        let kernel = mount.kernel.as_ref().expect("the mount has a kernel");
+        let settings = (&machine.context, &machine.config, "");
+        let refusal = timeout(Duration::from_secs(20), upgrade(settings, kernel, |_| {}, None));
+        if refusal.await != Ok(false) {
+            violation(Oracle::Availability, "a takeover is not refused beside an unsaved file");
+        }
+        machine.steps.reach(REFUSED);
+
+        while !upgrade(settings, kernel, |_| {}, None).await {}
+        assert_eq!(calm(mount.list("").await), [".mooseng-rescued-0", "file"]);
+    });
+    day.steps.wait_for(CREATED).await;
+    limit_inodes(1).await;
+    day.steps.reach(LIMITED);
+
+    day.steps.wait_for(WRITTEN).await;
+    evict(&day, "c1").await;
+    day.steps.reach(EVICTED);
+
+    day.steps.wait_for(REFUSED).await;
+    limit_inodes(100).await;
+    program.ends(CONVERGED, "the mount is not taken over after the rescue").await;
     stats::count(ARRANGED);
 }
