@@ -95,6 +95,11 @@ impl Rng {
         &items[self.index(items.len())]
     }
 
+    /// A copy of one of the items; `None` if there are none.
+    pub fn pick_any<T: Clone>(&mut self, items: &[T]) -> Option<T> {
+        (!items.is_empty()).then(|| self.pick(items).clone())
+    }
+
     /// Puts the items in random order.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {

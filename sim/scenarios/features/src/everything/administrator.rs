@@ -8,7 +8,7 @@ use mooseng_core::pb::{
 use mooseng_namespace::DEFAULT_CLASS;
 use mooseng_sim_servers::disks::moved_disks;
 use mooseng_sim_support::admin_calls::about_history;
-use mooseng_sim_world::oracles::truth::ROOT;
+use mooseng_sim_world::oracles::truth::{ROOT, Snapshot};
 use mooseng_sim_world::plan::{self, FaultClass};
 use mooseng_sim_world::rng::Rng;
 use mooseng_sim_world::world::damage::victims;
@@ -177,13 +177,13 @@ impl Stage {
             match rng.below(20) {
                 _ if self.world.frames.is_quiet() => return,
                 0..7 if has(Feature::Snapshots) && taken.len() < SNAPSHOTS_MAX => {
-                    taken.push((volume, format!("s{number}")));
-                    self.take_snapshot(volume, number).await;
+                    let name = format!("s{number}");
+                    self.take_snapshot(volume, &name).await;
+                    taken.push((volume, name));
                 }
                 0..10 if !taken.is_empty() => {
                     let (volume, name) = taken.remove(rng.index(taken.len()));
-                    self.truth.model().now.history.doomed.insert(name.clone());
-                    let _ = self.ask(about_history(volume, Kind::Delete(name.into()))).await;
+                    self.delete_snapshot(volume, name).await;
                 }
                 10 if has(Feature::Quotas) => {
                     _ = self.ask(draw_quota(volume, &mut rng, has(Feature::OwnerQuotas))).await
@@ -210,40 +210,27 @@ impl Stage {
         }
     }
 
-    /// O23: a snapshot has what programs have written before the command, unless the command names
-    /// their mount.
-    pub async fn take_snapshot(&self, volume: &str, number: u64) {
-        let logs = self.logs.lock().clone();
-        let name = format!("s{number}");
-        let new =
-            pb::SnapshotRow { name: name.clone().into(), nonce: number, ..Default::default() };
+    /// Takes a snapshot. Returns it with the hosts whose latest changes it may lack, or `None` if
+    /// the command has failed.
+    pub async fn take_snapshot(&self, volume: &str, name: &str) -> Option<(Snapshot, Vec<String>)> {
+        let nonce = self.world.rng(&format!("nonce of {name}")).u64();
+        let new = pb::SnapshotRow { name: name.to_owned().into(), nonce, ..Default::default() };
         let Ok(Answer::Snapshots(reply)) = self.ask(about_history(volume, Kind::Take(new))).await
         else {
-            return;
+            return None;
         };
+
         let model = self.truth.model();
         let snapshot = model.now.history.snapshots.values().find(|it| it.name == name);
         let snapshot = snapshot
             .unwrap_or_else(|| model.wrong(ROOT, &format!("the log lacks the snapshot {name}")));
-        for (machine, log) in logs {
-            let counted = log.client.stats();
-            let has_lost = counted.sessions_lost + counted.failed_writebacks > 0
-                || model.ended_sessions(&log.host) > 0;
-            let is_inside = |node: &Arc<_>| {
-                let mooseng_sim_world::oracles::truth::Node { volume, .. } = **node;
-                model.now.tree.outwards(volume).any(|it| it == snapshot.volume)
-            };
-            let is_excused = has_lost
-                || !reply.silent.is_empty()
-                || self.logs.lock().get(&machine).is_none_or(|it| it.ino != log.ino);
-            let size = snapshot.tree.nodes.get(&log.ino).map_or(0, |node| node.content.size());
-            if !is_excused
-                && model.now.tree.nodes.get(&log.ino).is_some_and(is_inside)
-                && size < log.size
-            {
-                model.wrong(log.ino, &format!("the snapshot {name} has {size} bytes of a file into which {} had written {}", log.host, log.size));
-            }
-        }
+        Some((snapshot.clone(), reply.silent))
+    }
+
+    /// Asks once for the deletion of a snapshot.
+    pub async fn delete_snapshot(&self, volume: &str, name: String) {
+        self.truth.model().now.history.doomed.insert(name.clone());
+        let _ = self.ask(about_history(volume, Kind::Delete(name.into()))).await;
     }
 
     /// Waits until a machine with new disks can have become a chunkserver. Its region may have no

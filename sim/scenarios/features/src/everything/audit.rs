@@ -9,9 +9,10 @@ use super::visits::{Step, Trouble, Visitor, trash_of};
 use super::{Stage, VOLUMES, restored_files};
 use mooseng_client::ClientConfig;
 use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, snapshot_cmd::Kind};
 use mooseng_core::posix::{SUMS, trash};
-use mooseng_namespace::tables::{Chunks, Inodes, Past, Refs};
+use mooseng_namespace::tables::{Chunks, Inodes, Past, Refs, Volumes};
 use mooseng_sim_support::admin_calls::about_history;
 use mooseng_sim_world::cluster::full::{connect, errand};
 use mooseng_sim_world::oracles::liveness::within;
@@ -94,7 +95,7 @@ impl Stage {
     }
 
     /// O6: the bytes of each file come to lie in chunks of its class, also those that it shares
-    /// with a file of another one.
+    /// with a file of another one. The clone of a volume keeps the bytes as they were in its source.
     pub async fn conversions_end(&self) {
         within(
             "ms until files had their classes",
@@ -107,7 +108,11 @@ impl Stage {
                 {
                     let has = view.get::<Chunks>(&id).expect("tables").unwrap_or_default().class;
                     let attr = view.get::<Inodes>(&inode).expect("tables").unwrap_or_default().attr;
-                    if attr.is_some_and(|attr| attr.nlink > 0 && attr.class != has) {
+                    let is_in_clone = |attr: &pb::Attr| {
+                        let volume = view.get::<Volumes>(&InodeId(attr.volume)).expect("tables");
+                        volume.is_some_and(|it| it.descent.is_some())
+                    };
+                    if attr.is_some_and(|it| it.nlink > 0 && it.class != has && !is_in_clone(&it)) {
                         let last = self.truth.model().last_operations(inode.get());
                         return Err(format!("{inode} has bytes in {id} of class {has}. {last}"));
                     }

@@ -31,7 +31,7 @@ impl Tenant {
         let tree = self.stage.truth.model().now.tree.clone();
         let mut all = tree.paths(ROOT);
         all.retain(|(path, _)| self.mount.sees(path) && path.contains("/home-"));
-        let Some((path, ino)) = self.pick(&all) else { return Ok(()) };
+        let Some((path, ino)) = self.rng.pick_any(&all) else { return Ok(()) };
         self.calls(ino, format!("browse {path}"));
         let _ = self.visitor().resting(&path, ino, tree.node(ino)).await;
         let below = tree.node(ino).is_dir.then(|| format!("{path}/c"));

@@ -49,6 +49,9 @@ impl Ended {
         let is_cause = |errno: &&Errno| [Errno::EDQUOT, Errno::ENOSPC].contains(errno);
         match (&self.failure, self.errors.iter().find(is_cause)) {
             (Some(_), Some(errno)) => Err(Trouble::Failed(*errno)),
+            (Some(_), None) if !is_gone && self.errors.contains(&Errno::EIO) => {
+                Err(Trouble::Failed(Errno::EIO))
+            }
             (Some(line), None) if !is_gone => {
                 Err(Trouble::Wrong(0, format!("it fails with \"{line}\"")))
             }
@@ -103,7 +106,6 @@ impl Tenant {
     /// Draws a command and runs it. Only for mounts with a kernel.
     pub async fn command(&mut self) -> Step {
         self.close_and_compare().await?;
-        self.stage.logs.lock().remove(&self.context.name);
         // After an error the tenant does not know its home.
         let mut home = std::mem::take(&mut self.home.path);
         let has = |feature| self.stage.features.has(feature);
@@ -278,7 +280,9 @@ impl Tenant {
                 && now.tree.outwards(before[""].1.volume).any(|volume| volume == it.volume)
                 && files(&it.tree, home).contains_key("/d")
         });
-        let Some((id, snapshot)) = self.pick(&Vec::from_iter(shown)) else { return Ok(true) };
+        let Some((id, snapshot)) = self.rng.pick_any(&Vec::from_iter(shown)) else {
+            return Ok(true);
+        };
         self.undo_to(home, *id, snapshot).await
     }
 

@@ -63,6 +63,8 @@ pub enum Feature {
     FailingCalls,
     /// Some write-backs of the tenants fail, while their sessions live.
     FailedWriteBacks,
+    /// Tenants are evicted or cut off right after a change.
+    Outages,
     /// A chunkserver starts without some of its files.
     LostFiles,
     /// Tenants fill their caches with the homes of others, and compare them in the end.
@@ -100,11 +102,15 @@ pub const LATER: &[Feature] = &[
     Feature::Claims,
     Feature::Takeovers,
     Feature::FailedWriteBacks,
+    Feature::Outages,
     Feature::OwnerQuotas,
     Feature::Grpc,
 ];
 /// The features that the scenario `odd_hardware` always has.
 pub const HARDWARE: &[Feature] = &[Feature::UnevenServers, Feature::AilingDisks];
+/// The features that cannot finish their work unless a chunkserver can take another one's shards.
+pub const NEED_SPARE_SERVER: &[Feature] =
+    &[Feature::Drains, Feature::Regions, Feature::UnevenServers, Feature::AilingDisks];
 /// The features that the scenario `drawn_calls` always has.
 pub const GENERATORS: &[Feature] = &[
     Feature::LibraryCalls,
@@ -159,6 +165,7 @@ impl Feature {
             | Feature::Takeovers
             | Feature::Schedules => 2,
             Feature::LibraryCalls
+            | Feature::Outages
             | Feature::Threads
             | Feature::Volumes
             | Feature::Rebalancing

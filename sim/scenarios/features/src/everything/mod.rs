@@ -25,10 +25,13 @@ mod features;
 mod grey_masters;
 mod hardware;
 mod last_trials;
+mod lost_locks;
 mod mount;
 mod mutants;
 mod neighbours;
+mod outages;
 mod own_files;
+mod own_snapshots;
 mod replaced_disk;
 mod restore;
 mod restored_files;
@@ -43,7 +46,6 @@ use crate::objects::Users;
 use crate::sharing::watchers;
 use audit::Job;
 use features::{Feature, Features};
-use mooseng_client::Client;
 use mooseng_core::seam::{self, Mutex};
 use mooseng_sim_servers::regions::region_chaos;
 use mooseng_sim_support::calm_day::{CalmDay, Day};
@@ -170,6 +172,7 @@ pub static SUBJECT: Subject = Subject {
         corner_cases::far_snapshot::SCENARIO,
         corner_cases::mounts::SLOW_FAILED_TAKEOVER,
         corner_cases::mounts::REFUSED_WRITER,
+        corner_cases::mounts::TAKEOVER_BESIDE_RESCUE,
         corner_cases::upkeep::IMMOVABLE_CHUNKS,
         corner_cases::upkeep::FULL_TIERING_QUEUE,
         corner_cases::upkeep::ROTTEN_DELETED_CHUNKS,
@@ -191,15 +194,6 @@ fn export_of(volume: &str) -> String {
     format!("of{}", volume.replace('/', "-"))
 }
 
-/// A file that a tenant has written up to this size.
-#[derive(Clone)]
-pub struct Log {
-    ino: u64,
-    size: u64,
-    host: String,
-    client: Arc<Client>,
-}
-
 /// What the scenario and its programs share.
 pub struct Stage {
     world: Arc<World>,
@@ -211,9 +205,8 @@ pub struct Stage {
     claims: Arc<Claims>,
     /// Whether the clocks are set ahead again and again.
     hurries: bool,
-    /// By their machines, the homes that tenants live in, and their files that have dirty bytes.
+    /// The homes that tenants live in, by their machines.
     homes: Mutex<BTreeMap<String, String>>,
-    logs: Mutex<BTreeMap<String, Log>>,
     /// For each locked inode the machine and the host of its locker, and how many sessions that
     /// host had lost before.
     lockers: Mutex<BTreeMap<u64, (String, String, usize)>>,
@@ -262,6 +255,10 @@ fn options(seed: u64, features: &Features) -> Options {
     };
     if features.has(Feature::Regions) {
         options = options.in_regions(&mut rng);
+    }
+    // Without a spare server, a bad replica must be replaced on its own server.
+    if !features::NEED_SPARE_SERVER.iter().any(|it| features.has(*it)) && rng.chance(1, 2) {
+        options.chunkservers = data.max(1 + u32::from(features.has(Feature::Conversions))) + parity;
     }
     // A run lasts through several times of the trash. A long one also outlasts the automatic
     // snapshots of 15 minutes.
@@ -501,7 +498,7 @@ async fn begin(day: &Day, features: Features) -> (Arc<Stage>, log::Log) {
     seam::spawn(world.clone().supervise());
     let hurries =
         features.has(Feature::Schedules) && (world.options.chaos_ms > 60_000 || rng.chance(1, 2));
-    let (homes, logs, lockers, stops, stopped) = Default::default();
+    let (homes, lockers, stops, stopped) = Default::default();
     let stage = Arc::new(Stage {
         claims: Claims::new(&world, &cluster, &truth),
         console: features.has(Feature::Grpc).then(|| Console::new(&world)),
@@ -511,7 +508,6 @@ async fn begin(day: &Day, features: Features) -> (Arc<Stage>, log::Log) {
         truth,
         hurries,
         homes,
-        logs,
         lockers,
         stops,
         stopped,

@@ -28,10 +28,6 @@ impl Tenant {
             .collect()
     }
 
-    pub fn pick<T: Clone>(&mut self, all: &[T]) -> Option<T> {
-        (!all.is_empty()).then(|| self.rng.pick(all).clone())
-    }
-
     /// Whether this process may have changes of the path that the log lacks.
     fn is_own(&self, path: &str) -> bool {
         path.contains(&format!("/home-{}-", self.host))
@@ -41,7 +37,7 @@ impl Tenant {
         let mut all = self.paths();
         all.retain(|(path, _, is_dir)| !is_dir && !self.is_own(path));
         self.stage.truth.model().prefer_recent(&mut all, |(_, ino, _)| *ino, &mut self.rng);
-        let Some((path, ino, _)) = self.pick(&all) else { return Ok(()) };
+        let Some((path, ino, _)) = self.rng.pick_any(&all) else { return Ok(()) };
         self.calls(ino, format!("read {path}"));
         self.visitor().changing_file(&path, ino).await
     }
@@ -49,12 +45,12 @@ impl Tenant {
     /// Reads a path of a snapshot, and may clone from it.
     pub async fn visit_snapshot(&mut self) -> Step {
         let all = Vec::from_iter(self.stage.truth.model().now.history.snapshots.clone());
-        let Some((id, snapshot)) = self.pick(&all) else { return Ok(()) };
+        let Some((id, snapshot)) = self.rng.pick_any(&all) else { return Ok(()) };
         let top = if self.rng.chance(1, 2) { self.volume } else { *self.rng.pick(&VOLUMES) };
         let mut paths =
             if self.mount.sees(top) { self.visitor().paths_in(top, &snapshot) } else { Vec::new() };
         paths.retain(|(_, ino)| snapshot.tree.node(*ino).target.is_empty());
-        let Some((path, ino)) = self.pick(&paths) else { return Ok(()) };
+        let Some((path, ino)) = self.rng.pick_any(&paths) else { return Ok(()) };
         self.calls(ino, format!("read {path}"));
         let node = snapshot.tree.node(ino);
         let own = self.mount.client.grant().volume;
@@ -84,7 +80,7 @@ impl Tenant {
             self.home.files.iter().any(|own| own.ino == ino && (own.open.is_some() || own.is_void))
         };
         all.retain(|(_, removed)| !is_written(removed.ino));
-        let Some((time_ns, removed)) = self.pick(&all) else { return Ok(()) };
+        let Some((time_ns, removed)) = self.rng.pick_any(&all) else { return Ok(()) };
         let Some((dir, ..)) = dirs.iter().find(|(_, ino, _)| *ino == removed.dir) else {
             return Ok(());
         };
@@ -146,7 +142,7 @@ impl Tenant {
                 && !lived_in.values().any(|it| it == path)
         };
         let homes = Vec::from_iter(all.iter().map(|(path, ..)| path.clone()).filter(is_old));
-        let Some(home) = self.pick(&homes) else { return Ok(()) };
+        let Some(home) = self.rng.pick_any(&homes) else { return Ok(()) };
         for (path, ino, is_dir) in all
             .iter()
             .rev()

@@ -1,6 +1,5 @@
 //! The steps of a tenant in its home.
 
-use super::Log;
 use super::features::Feature;
 use super::mount::File;
 use super::tenant::{Own, Tenant};
@@ -18,13 +17,20 @@ use std::ops::Range;
 const FILE_BYTES_MAX: u64 = 220_000;
 const NAMES: [&str; 6] = ["a", "b", "c", "d/a", "d/b", "d/c"];
 const OPEN_MAX: usize = 4;
+/// A number below this one stands for each step.
+pub const STEPS: u64 = 112;
 
 impl Tenant {
     /// Draws a step and takes it.
     pub async fn step(&mut self) -> Step {
         let features = self.stage.features.clone();
         let has = |feature| features.has(feature);
-        match self.rng.below(100) {
+        let drawn = if self.rng.chance(1, 3) {
+            *self.rng.pick(&self.habits)
+        } else {
+            self.rng.below(STEPS)
+        };
+        match drawn {
             0..8 if has(Feature::Clones) => self.clone_own().await,
             8..13 if has(Feature::Holes) => self.punch().await,
             13..16 if has(Feature::Acls) => self.set_acl().await,
@@ -34,9 +40,9 @@ impl Tenant {
                 self.visit_snapshot().await
             }
             30..35 if has(Feature::Trash) => self.visit_trash().await,
-            35..41 if has(Feature::Snapshots) => self.log().await,
-            41 if has(Feature::Locks) && self.mount.has_kernel() => self.lock_own().await,
-            41..46 => self.visit_neighbour().await,
+            35..38 if has(Feature::Snapshots) => self.snapshot_home().await,
+            38..42 if has(Feature::Locks) && self.mount.has_kernel() => self.lock_own().await,
+            42..46 => self.visit_neighbour().await,
             46..53 => self.sync().await,
             53..61 => self.close_one().await,
             61..69 => self.read().await,
@@ -51,6 +57,7 @@ impl Tenant {
             92 | 93 if has(Feature::Trash) => self.write_briefly().await,
             98 | 99 => self.set_note().await,
             94..98 if has(Feature::Browsing) => self.browse().await,
+            100 | 101 if has(Feature::Outages) => self.lose_session().await,
             _ => self.write().await,
         }
     }
@@ -94,9 +101,7 @@ impl Tenant {
 
     /// Draws a file and opens it. An open one may have no name left.
     pub async fn draw_file(&mut self) -> Step<(usize, File)> {
-        let logs = self.home.names.get(&self.log_path()).copied();
-        let open: Vec<usize> =
-            self.open_ones().into_iter().filter(|at| Some(*at) != logs).collect();
+        let open = self.open_ones();
         if open.len() >= OPEN_MAX || (!open.is_empty() && self.rng.chance(1, 2)) {
             let at = *self.rng.pick(&open);
             return Ok((at, self.home.files[at].open.expect("it is open")));
@@ -111,7 +116,7 @@ impl Tenant {
         self.calls(self.home.files[at].ino, what);
     }
 
-    async fn write(&mut self) -> Step {
+    pub async fn write(&mut self) -> Step {
         let (at, file) = self.draw_file().await?;
         let range = self.draw_range(self.home.files[at].content.size());
         self.write_at((at, file), range).await
@@ -154,21 +159,6 @@ impl Tenant {
         Ok(())
     }
 
-    fn log_path(&self) -> String {
-        format!("{}/log", self.home.path)
-    }
-
-    /// Adds to a file that is hardly ever synced, so that snapshots meet dirty bytes.
-    async fn log(&mut self) -> Step {
-        let (at, file) = self.open(self.log_path()).await?;
-        let size = self.home.files[at].content.size() + 50;
-        self.write_at((at, file), size - 50..size).await?;
-        let log =
-            Log { ino: file.ino, size, host: self.host.clone(), client: self.mount.client.clone() };
-        self.stage.logs.lock().insert(self.context.name.clone(), log);
-        Ok(())
-    }
-
     async fn read(&mut self) -> Step {
         let (at, file) = self.draw_file().await?;
         self.calls(file.ino, "read all".to_owned());
@@ -180,16 +170,6 @@ impl Tenant {
             return Err(Trouble::Wrong(file.ino, format!("it gives {why}")));
         }
         stats::count("own files read");
-        Ok(())
-    }
-
-    /// Locks a file until its close, so that all other steps meet locks and their leases.
-    async fn lock_own(&mut self) -> Step {
-        let (at, file) = self.draw_file().await?;
-        // A lock by another system call could wait for this one.
-        if !std::mem::replace(&mut self.home.files[at].is_locked, true) {
-            self.take_lock(file).await?;
-        }
         Ok(())
     }
 
@@ -372,13 +352,13 @@ impl Tenant {
     }
 
     async fn close(&mut self, at: usize) -> Step {
-        let is_named = self.home.names.values().any(|of| *of == at);
+        let is_named = self.home.is_named(at);
         let own = &mut self.home.files[at];
         let file = own.open.take().expect("it is open");
         // A file that is removed while it is written may lack its last bytes in the trash.
         own.is_void |= !is_named;
         own.is_owed_errors = false;
-        own.is_locked = false;
+        own.lock = None;
         self.calls(file.ino, "close".to_owned());
         self.mount.close(file).await?;
         self.home.files[at].is_unconfirmed = false;
@@ -416,7 +396,9 @@ impl Tenant {
         for (at, own) in self.home.files.iter().enumerate().filter(|(_, own)| !own.is_void) {
             let node = now.tree.nodes.get(&own.ino).filter(|node| node.names > 0);
             // The bytes of a removed file come too late if it has stopped lingering (invariant X6).
+            // A write-back fails only after that time, unless the run makes it fail at once.
             let is_in_trash = now.history.trash.values().any(|removed| removed.ino == own.ino)
+                && !self.stage.features.has(Feature::FailedWriteBacks)
                 && !self.stage.truth.model().was_refused(own.ino, Errno::ESTALE);
             if node.is_some() || is_in_trash {
                 self.is_committed(at)?;

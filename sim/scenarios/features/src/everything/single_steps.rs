@@ -117,7 +117,7 @@ async fn undo_after(
             calm(tenant.mount.mkdir(HOME).await);
             calm(tenant.mount.mkdir(&format!("{HOME}/d")).await);
 
-            stage.take_snapshot("", 1).await;
+            stage.take_snapshot("", "s1").await;
             let mut snapshots = stage.truth.model().now.history.snapshots.clone();
             let (id, snapshot) = snapshots.pop_first().expect("the snapshot was taken");
             change(&tenant, &snapshot).await;
@@ -143,7 +143,7 @@ async fn retaken_snapshot(seed: u64) {
 
         stage.truth.model().now.history.doomed.insert(snapshot.name.clone());
         stage.insist(about_history("", Kind::Delete(snapshot.name.clone().into()))).await;
-        stage.take_snapshot("", 1).await;
+        stage.take_snapshot("", "s1").await;
     })
     .await;
 }

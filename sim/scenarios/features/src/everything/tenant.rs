@@ -3,7 +3,9 @@
 //! tenant removes the old ones.
 
 use super::features::Feature;
+use super::lost_locks::OwnLock;
 use super::mount::{File, Mount};
+use super::own_files::STEPS;
 use super::visits::{Step, Trouble};
 use super::{Stage, VOLUMES};
 use bytes::Bytes;
@@ -35,8 +37,7 @@ pub struct Own {
     pub is_unconfirmed: bool,
     /// It has stayed open since the log last had its content, so its descriptor is owed each error.
     pub is_owed_errors: bool,
-    /// The open file has a lock.
-    pub is_locked: bool,
+    pub lock: Option<OwnLock>,
     /// The tenant does not know its content any more.
     pub is_void: bool,
 }
@@ -53,11 +54,19 @@ pub struct Home {
     losses: Losses,
 }
 
+impl Home {
+    /// Whether the file at this place has a name.
+    pub fn is_named(&self, at: usize) -> bool {
+        self.names.values().any(|of| *of == at)
+    }
+}
+
 /// The mount's counts of what may have lost its unsynced work.
 #[derive(Clone, Copy, Default, PartialEq)]
 pub struct Losses {
-    /// As the mount knows them, and as the masters do.
+    /// The lost sessions, as the mount knows them and as the masters do.
     sessions: (u64, usize),
+    resumed_sessions: usize,
     write_backs: u64,
 }
 
@@ -74,6 +83,8 @@ pub struct Tenant {
     pub home: Home,
     /// The paths about which the mount may have cached something.
     pub browsed: BTreeSet<String>,
+    /// The numbers of its favourite steps, so that rare steps follow each other in some runs.
+    pub habits: [u64; 4],
     /// The random numbers of the present step.
     pub rng: Rng,
     /// The last call, in words.
@@ -139,6 +150,7 @@ impl Tenant {
             volume,
             home: Home::default(),
             browsed: BTreeSet::new(),
+            habits: [(); 4].map(|()| rng.below(STEPS)),
             rng,
             call: String::new(),
             subject: 0,
@@ -148,11 +160,12 @@ impl Tenant {
     async fn run(mut self) {
         self.forget_home().await;
         let mut failed_write_backs = 0;
+        let pauses_ms = *self.rng.pick(&[[1, 10, 60, 150], [0, 0, 5, 60]]);
         for number in 0.. {
             // Each step has random numbers of its own, so that it stays the same when `minimise`
             // leaves out another.
             self.rng = self.stage.world.rng(&format!("{} step {number}", self.host));
-            tokio::time::sleep(Duration::from_millis(*self.rng.pick(&[1, 10, 60, 150]))).await;
+            tokio::time::sleep(Duration::from_millis(*self.rng.pick(&pauses_ms))).await;
             let failed = self.losses().write_backs;
             let has_just_failed = std::mem::replace(&mut failed_write_backs, failed) < failed;
             if has_just_failed {
@@ -197,10 +210,9 @@ impl Tenant {
     }
 
     /// A new process takes the mount over, with its open files and their dirty bytes.
-    async fn upgrade(&mut self) {
+    pub async fn upgrade(&mut self) {
         let Some(kernel) = &self.mount.kernel else { return };
         let (config, export) = &self.settings;
-        self.stage.logs.lock().remove(&self.context.name);
         let fails = self.rng.fork("successor").chance(1, 3);
         let world = &self.stage.world;
         let is_late = world.options.tiny
@@ -238,7 +250,7 @@ impl Tenant {
 
     /// Closes all files, and leaves the home to be removed.
     pub async fn forget_home(&mut self) {
-        self.stage.logs.lock().remove(&self.context.name);
+        self.write_without_locks().await;
         for file in std::mem::take(&mut self.home).files.into_iter().filter_map(|own| own.open) {
             let _ = self.mount.close(file).await;
         }
@@ -251,8 +263,13 @@ impl Tenant {
     pub fn losses(&self) -> Losses {
         let counted =
             self.mount.kernel.as_ref().map_or_else(|| self.mount.client.stats(), |it| it.stats());
-        let ended = self.stage.truth.model().ended_sessions(&self.host);
-        Losses { sessions: (counted.sessions_lost, ended), write_backs: counted.failed_writebacks }
+        let model = self.stage.truth.model();
+        let resumed_sessions = model.resumed_sessions(&self.host);
+        Losses {
+            sessions: (counted.sessions_lost, model.ended_sessions(&self.host) - resumed_sessions),
+            resumed_sessions,
+            write_backs: counted.failed_writebacks,
+        }
     }
 
     /// O7: the fault that explains a trouble, if there is one.
@@ -263,21 +280,30 @@ impl Tenant {
         let lacks_servers =
             world.absences.most(self.home.began_ns, trace::now_ns(), world.limits().server_suspect)
                 > 0;
+        let has_nameless = (0..self.home.files.len()).any(|at| !self.home.is_named(at));
+        // Each error must be reported before close or fsync confirms a file.
+        let is_explained_by_write_back = now.write_backs != before.write_backs
+            && match trouble {
+                Trouble::Failed(_) => true,
+                Trouble::Wrong(..) => self.home.files.iter().any(|own| own.is_unconfirmed),
+            };
         match trouble {
             // The masters may have ended the last session before the home began, and the mount
             // learns it later.
             _ if now.sessions != before.sessions || now.sessions.0 < now.sessions.1 as u64 => {
                 Some("error: the session ended")
             }
-            Trouble::Failed(Errno::ENOSPC) | Trouble::Wrong(..)
-                if lacks_servers && now.write_backs != before.write_backs =>
-            {
+            // A resumed session loses nothing but its open files without a name.
+            _ if now.resumed_sessions != before.resumed_sessions && has_nameless => {
+                Some("error: the session was resumed without a removed file")
+            }
+            Trouble::Wrong(..) if lacks_servers && is_explained_by_write_back => {
                 Some("error: too few chunkservers")
             }
             Trouble::Failed(Errno::ENOSPC) if lacks_servers => Some("error: too few chunkservers"),
             Trouble::Failed(Errno::EIO) | Trouble::Wrong(..)
                 if self.stage.features.has(Feature::FailedWriteBacks)
-                    && now.write_backs != before.write_backs =>
+                    && is_explained_by_write_back =>
             {
                 Some(WRITE_BACKS_FAILED)
             }
@@ -341,7 +367,6 @@ impl Tenant {
         let own = &mut self.home.files[at];
         own.is_void = true;
         own.is_unconfirmed = false;
-        self.stage.logs.lock().retain(|_, log| log.ino != own.ino);
         if let Some(file) = own.open.take() {
             let _ = self.mount.close(file).await;
         }

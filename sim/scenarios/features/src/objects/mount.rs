@@ -4,6 +4,7 @@ use super::departures::give_up;
 use super::{Process, expiry};
 use mooseng::fs::{Caller, Filesystem, OpenOptions};
 use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
 use mooseng_sim_support::calm_day::silence_client;
 use mooseng_sim_support::files::noise;
 use mooseng_sim_world::oracles::truth::Model;
@@ -29,7 +30,8 @@ pub(super) async fn run(process: &Process) {
             0..5 if key.ends_with('/') => ("mkdir", files.create_dir(path).await),
             _ if key.ends_with('/') => ("rmdir", files.remove_dir(path).await),
             0..2 => ("replace", replace(process, &files, &mut rng, key).await),
-            2..7 => ("overwrite", overwrite(&files, &mut rng, &path).await),
+            2..5 => ("overwrite", overwrite(&files, &mut rng, &path).await),
+            5..7 => ("edit", edit(process, &files, &mut rng, &path).await),
             7 => ("remove", files.remove_file(path).await),
             _ => ("look", look(process, &files, key).await),
         };
@@ -99,6 +101,27 @@ async fn overwrite(files: &Filesystem, rng: &mut Rng, path: &str) -> io::Result<
     } else {
         Ok(())
     }
+}
+
+/// Changes a part of an existing file by one call, each of which must end the object's ETag.
+async fn edit(process: &Process, files: &Filesystem, rng: &mut Rng, path: &str) -> io::Result<()> {
+    let mut file = files.open_with(path, OpenOptions::new().write(true)).await?;
+    let before = file.metadata().await?;
+    let inside = rng.below(before.len().max(1));
+    match rng.below(5) {
+        0 => file.set_len(inside).await?,
+        1 => file.set_len(before.len() + 100).await?,
+        2 => file.write_at(&noise(rng, 40), before.len()).await?,
+        3 => file.write_at(&noise(rng, 40), inside).await?,
+        _ => {
+            let client = &process.client;
+            let handle = client.open(InodeId(before.ino()), libc::O_WRONLY).await?;
+            let punched = client.punch(handle, (inside, 40), true, false).await;
+            client.release(handle).await;
+            punched?;
+        }
+    }
+    file.close().await
 }
 
 /// Gives up a call with a path that others use too. The oracles of all later calls judge it.

@@ -37,7 +37,7 @@ use mooseng_wire::hook::FrameInfo;
 use mooseng_wire::{Call as _, Role};
 use prost::Message;
 use replay::{Act, Answer, Replay};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The key of an operation in the log: session and sequence number.
@@ -72,6 +72,8 @@ struct State {
     log: BTreeMap<u64, Logged>,
     /// For each resumed session: the one whose place it has taken, and the last operation of that.
     resumed: BTreeMap<u64, (u64, u64)>,
+    /// The operations of expired sessions that their successors have sent again.
+    repeated_after_resumption: BTreeSet<Key>,
 }
 
 /// The oracle. Clones share their state.
@@ -177,6 +179,7 @@ impl State {
             self.resumed.get(&batch.session).filter(|it| batch.first_seq <= it.1)
         {
             batch.session = *old;
+            self.repeated_after_resumption.extend(operations(&batch).map(|(key, _)| key));
         }
         for (key, op) in operations(&batch) {
             let call = Call { invoked: moment, op: op.clone(), fate: Fate::Unknown };
@@ -289,9 +292,9 @@ impl State {
         }
 
         // A resumed session repeats an answer without the lease that it no longer has.
-        let was_resumed = |key: &Key| self.resumed.values().any(|(old, _)| *old == key.0);
         for effect in &effects.log {
-            let call = effect.key.filter(was_resumed).and_then(|key| changes.get_mut(&key));
+            let key = effect.key.filter(|key| self.repeated_after_resumption.contains(key));
+            let call = key.and_then(|key| changes.get_mut(&key));
             if let Some(Call { fate: Fate::Answered { out: Answer::Change(seen), .. }, .. }) = call
                 && let Some(Answer::Change(first)) = &effect.out
             {

@@ -53,6 +53,8 @@ use std::time::Duration;
 const CELL: u64 = 64 << 10;
 /// A report lists so many of the last operations on a file.
 const REPORTED_MAX: usize = 40;
+/// All invariants of the tables are checked after so many entries of the log (O10).
+const CHECKED_EVERY: u64 = 100;
 
 /// The counters of references that the mover has pointed at another layout or class, and at the
 /// same.
@@ -84,7 +86,25 @@ struct Session {
     host: String,
     /// The number of its last operation.
     done: u64,
+    /// Its client has said that it has the replies up to this number.
+    acknowledged: u64,
+    /// It has taken the place of an expired session.
+    is_resumed: bool,
     has_ended: bool,
+}
+
+impl Session {
+    /// O1: the masters can repeat each reply that the client may still lack.
+    fn follow_replies(&mut self, batch: &pb::Batch, reply: &pb::BatchReply) {
+        let numbered = (batch.first_seq..).zip(&reply.results);
+        let forgotten = numbered.filter(|(_, result)| result.errno == Errno::EPROTO.get());
+        let acknowledged = self.acknowledged.max(batch.acked_seq);
+        if let Some((seq, _)) = forgotten.last().filter(|(seq, _)| *seq > acknowledged) {
+            let text = format!("the masters have lost the reply {seq} for {}", self.host);
+            violation(Oracle::Linearizability, text);
+        }
+        self.acknowledged = acknowledged;
+    }
 }
 
 #[derive(Default)]
@@ -180,6 +200,13 @@ impl Applies for Truth {
         let Taken::Command(command, outcomes) = applied.what else { return };
         if applied.index.0 > model.index {
             model.apply(applied.index.0, (command, outcomes), applied.tables);
+            // Later commands may hide the damage, for example by removing the file.
+            if applied.index.0 % CHECKED_EVERY == 0
+                && let Err(broken) = mooseng_namespace::check(applied.tables)
+            {
+                let text = format!("at index {}: {broken}", applied.index);
+                violation(Oracle::NamespaceInvariants, text);
+            }
         }
     }
 }
@@ -245,6 +272,11 @@ impl Model {
             .values()
             .filter(|session| session.host == host && session.has_ended)
             .count()
+    }
+
+    /// How many of these sessions were resumed.
+    pub fn resumed_sessions(&self, host: &str) -> usize {
+        self.now.sessions.values().filter(|it| it.host == host && it.is_resumed).count()
     }
 
     /// The sessions that have not ended, with their hosts.
@@ -323,9 +355,13 @@ impl Model {
             (Kind::OpenSession(new), Some(outcome::Kind::Session(reply))) => {
                 // The next mount of a machine asks for a dead one's session under another name.
                 let done = reply.resumed_after();
-                let new = Session { host: new.host.clone(), done, ..Session::default() };
+                let is_resumed = reply.resumed_after.is_some();
+                let old = new.resumes.as_ref().and_then(|it| self.now.sessions.get(&it.session));
+                let acknowledged = old.filter(|_| is_resumed).map_or(0, |old| old.acknowledged);
+                let host = new.host.clone();
+                let new = Session { host, done, acknowledged, is_resumed, has_ended: false };
                 self.now.sessions.entry(reply.session).or_insert(new);
-                if done > 0 {
+                if is_resumed {
                     self.happens_to_mount(reply.session, Event::SessionResumed);
                 }
             }
@@ -395,6 +431,7 @@ impl Model {
 
     fn batch(&mut self, batch: &pb::Batch, reply: &pb::BatchReply) {
         let session = batch.session;
+        self.now.sessions.entry(session).or_default().follow_replies(batch, reply);
         for (seq, (op, result)) in (batch.first_seq..).zip(batch.ops.iter().zip(&reply.results)) {
             let done = &mut self.now.sessions.entry(session).or_default().done;
             if std::mem::replace(done, seq.max(*done)) >= seq {

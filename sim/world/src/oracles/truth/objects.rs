@@ -98,7 +98,13 @@ impl Model {
 
     fn vet_expiry(&self, op: &ObjectOp, found: u64, ino: u64) {
         let tree = &self.now.tree;
-        let paths = tree.find(ROOT, BUCKET).map(|bucket| tree.paths(bucket)).unwrap_or_default();
+        let bucket = tree.find(ROOT, BUCKET);
+        // O28 judges the buckets of the generator.
+        if op.key.as_ref().is_some_and(|key| Some(key.bucket) != bucket) {
+            return;
+        }
+
+        let paths = bucket.map(|bucket| tree.paths(bucket)).unwrap_or_default();
         let is_ruled = paths.into_iter().any(|it| it.1 == ino && it.0[1..].starts_with(EXPIRING));
         let has_rule = op.key.as_ref().is_none_or(|key| {
             tree.node(key.bucket).xattrs.contains_key(&S3Setting::Lifecycle.stored_xattr())

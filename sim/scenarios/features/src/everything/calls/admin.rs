@@ -7,14 +7,14 @@ use futures_util::future::join_all;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, VolumeStage, access_request::Kind as Access, admin_call::Call};
 use mooseng_core::pb::{snapshot_cmd::Kind as History, volume_request::Kind as Volume};
-use mooseng_namespace::tables::{Classes, Exports, Volumes};
+use mooseng_namespace::tables::{AccessKeys, Authority, Classes, Exports, Parties, Volumes};
 use mooseng_namespace::{account, snapshots_of};
 use mooseng_raft::RaftNode;
 use mooseng_sim_support::admin_calls::about_history;
 use mooseng_sim_world::failure::{Oracle, stuck, violation};
 use mooseng_sim_world::oracles::truth::ROOT;
 use mooseng_sim_world::{plan, stats, trace};
-use mooseng_tables::Read;
+use mooseng_tables::{Read, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +37,8 @@ enum Thing {
     Volume(String),
     Directory(String),
     Class(String),
+    /// An S3 access key by its id.
+    AccessKey(String),
     /// A volume that the leader fills or removes in the background.
     Busy(String),
 }
@@ -86,6 +88,9 @@ fn picture(stage: &Stage) -> Option<Picture> {
             .filter(|it| it.name.starts_with(DRAWN))
             .map(|it| (Thing::Export(it.name), format!("{:?}", it.grant))),
     );
+    let keys = view.range::<AccessKeys>(&Vec::new(), None).flatten().map(|(_, it)| it);
+    all.extend(keys.map(|it| (Thing::AccessKey(it.id), format!("{} {:?}", it.export, it.limit))));
+    vet_admissions(&view);
     let classes = view.range::<Classes>(&0, None).flatten().map(|(_, it)| it);
     all.extend(
         classes
@@ -93,6 +98,22 @@ fn picture(stage: &Stage) -> Option<Picture> {
             .map(|it| (Thing::Class(it.name), format!("{:?}", it.layout))),
     );
     Some(all)
+}
+
+/// Nothing that admits a client outlasts its export, or it would open a later one of the same name.
+fn vet_admissions(view: &View) {
+    let access_keys = view.range::<AccessKeys>(&Vec::new(), None).flatten();
+    let parties = view.range::<Parties>(&Vec::new(), None).flatten();
+    let invitations = view.get::<Authority>(&0).ok().flatten().unwrap_or_default().invitations;
+    let all = (access_keys.map(|(_, it)| ("an access key", it.export)))
+        .chain(parties.map(|(_, it)| ("a credential", it.export)))
+        .chain(invitations.into_iter().map(|it| ("an invitation", it.export)));
+
+    for (what, export) in all.filter(|(_, export)| !export.is_empty()) {
+        if matches!(view.contains::<Exports>(&export.clone().into_bytes()), Ok(false)) {
+            violation(Oracle::ApiModel, format!("{what} outlasts its export {export}"));
+        }
+    }
 }
 
 /// The thing that an accepted command makes or removes, and whether it exists afterwards.
@@ -108,6 +129,10 @@ fn effect(call: &Call) -> Option<(Thing, bool)> {
             Access::RemoveVolume(it) => (Thing::Volume(text(&it.path)), false),
             Access::CreateExport(it) => (Thing::Export(it.export.clone()?.name), true),
             Access::RemoveExport(it) => (Thing::Export(it.name.clone()), false),
+            Access::AddAccessKey(it) | Access::AddLimitedKey(it) => {
+                (Thing::AccessKey(it.id.clone()), true)
+            }
+            Access::RevokeAccessKey(id) => (Thing::AccessKey(id.clone()), false),
             _ => return None,
         },
         _ => return None,
@@ -181,6 +206,9 @@ async fn step(stage: &Stage, calls: &[Call]) -> Option<()> {
     let story = format!("{calls:?} give {answers:?}");
     trace::operation("-", began_ns, &story);
     let answers: Vec<_> = answers.into_iter().collect::<Option<_>>()?;
+    for (call, answer) in calls.iter().zip(&answers) {
+        stats::add(&format!("accepted: {}", commands::kind(call)), answer.is_ok().into());
+    }
     let after = picture(stage).filter(|_| term() == first_term)?;
     let is_busy = before.keys().any(|it| matches!(it, Thing::Busy(_)));
     if answers.iter().any(Result::is_ok) {
@@ -250,7 +278,9 @@ pub async fn clear_up(stage: &Stage, extent: Extent) {
                         ..Default::default()
                     })
                 }
-                Thing::Directory(_) | Thing::Class(_) | Thing::Busy(_) => continue,
+                Thing::Directory(_) | Thing::Class(_) | Thing::AccessKey(_) | Thing::Busy(_) => {
+                    continue;
+                }
             };
             doom_snapshots(stage);
             answers.push(format!("{thing:?} ({settings}): {:?}", stage.ask(call).await.map(drop)));

@@ -86,14 +86,36 @@ pub fn draw(rng: &mut Rng) -> Call {
     }
 }
 
+/// The name of a command, such as `CreateExport`. A sweep counts the accepted commands by these
+/// names, because one that is always refused tests little.
+pub fn kind(call: &Call) -> String {
+    let text = match call {
+        Call::Access(pb::AccessRequest { kind: Some(kind) }) => format!("{kind:?}"),
+        Call::Volume(pb::VolumeRequest { kind: Some(kind), .. }) => format!("Volume{kind:?}"),
+        Call::Snapshot(pb::SnapshotRequest {
+            command: Some(pb::SnapshotCmd { kind: Some(kind), .. }),
+            ..
+        }) => format!("Snapshot{kind:?}"),
+        other => format!("{other:?}"),
+    };
+    text.chars().take_while(char::is_ascii_alphabetic).collect()
+}
+
 fn access(rng: &mut Rng) -> access_request::Kind {
     let volume = pb::CreateVolumeRequest { path: path(rng), ..Default::default() };
     let grant = Some(pb::Grant { read_only: rng.chance(1, 2), ..Default::default() });
     // A mount that names no export must not get this one.
     let from = vec!["192.0.2.0/24".to_owned()];
     let row = Some(pb::ExportRow { name: name(rng), grant, from, ..Default::default() });
-    let export =
-        pb::CreateExportRequest { export: row.clone(), path: path(rng), ..Default::default() };
+    // Only an export with a key can have access keys.
+    let public_key =
+        rng.chance(3, 4).then(|| pb::Credential::draw(pb::NodeRole::Client).public_key());
+    let export = pb::CreateExportRequest {
+        export: row.clone(),
+        path: if rng.chance(1, 3) { TOP.into() } else { path(rng) },
+        public_key: public_key.unwrap_or_default(),
+        base: 0,
+    };
     let id = name(rng).replace('-', "").to_uppercase();
     let key = pb::AccessKeyRow {
         id: id.clone(),
@@ -111,7 +133,7 @@ fn access(rng: &mut Rng) -> access_request::Kind {
         1 SetExport(pb::PutExportCmd { export: row.clone(), old: row }),
         1 AddCredential(export),
         1 AllowAcls(volume),
-        1 AddAccessKey(key),
+        2 AddAccessKey(key),
         1 AddLimitedKey(pb::AccessKeyRow { limit, ..key }),
         1 AddReader(pb::AddReaderRequest { name: name(rng), public_key: pb::Credential::draw(pb::NodeRole::Tool).public_key(), administers: false }),
         1 RevokeAccessKey(id),

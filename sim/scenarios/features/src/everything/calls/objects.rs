@@ -202,13 +202,7 @@ impl Gateway {
                 }
             }
             BucketSetting | BucketConfigure => self.set_policy(rng.chance(2, 3)).await?,
-            BucketExpire => {
-                let rule =
-                    ExpiryRule { objects_s: 86_400, uploads_s: 86_400, ..Default::default() };
-                let setting = pb::BucketSetting { rules: vec![rule], ..Default::default() };
-                bucket.configure(Setting::Lifecycle, Some(setting)).await?;
-                same(bucket.expire().await?, 0)?;
-            }
+            BucketExpire => self.expire(key, rng).await?,
             BucketAcl | BucketSetAcl | BucketWithAcl => {
                 self.change_acl(&format!("{key}-acl"), bytes, rng).await?
             }
@@ -298,10 +292,7 @@ impl Gateway {
                 first.and(second)?;
                 self.objects.retain(|it, _| ![key, other].contains(it));
             }
-            BucketCreateUpload if !self.uploads.contains_key(key) => {
-                let id = bucket.create_upload(key, About::default()).await?;
-                self.uploads.insert(key, Unfinished { id, parts: BTreeMap::new() });
-            }
+            BucketCreateUpload if !self.uploads.contains_key(key) => self.begin_upload(key).await?,
             BucketCreateUpload | BucketUploads => {
                 let found = Vec::from_iter(bucket.uploads("").await?.into_iter().map(|it| it.id));
                 same(found, self.uploads.values().map(|it| it.id.clone()).collect())?;
@@ -320,6 +311,53 @@ impl Gateway {
             }
         }
         Ok(())
+    }
+
+    /// Begins an upload to the key, unless there is one.
+    async fn begin_upload(&mut self, key: &'static str) -> Step {
+        if !self.uploads.contains_key(key) {
+            let id = self.bucket.create_upload(key, About::default()).await?;
+            self.uploads.insert(key, Unfinished { id, parts: BTreeMap::new() });
+        }
+        Ok(())
+    }
+
+    /// Applies a drawn lifecycle rule. It may remove only what it covers, and nothing that is young.
+    async fn expire(&mut self, key: &'static str, mut rng: Rng) -> Step {
+        self.begin_upload(key).await?;
+        let is_due = rng.chance(1, 2);
+        let age_s = if is_due { 1 } else { 86_400 };
+        let tags = self.objects.values().find(|_| rng.chance(1, 4)).map(|it| it.tags.clone());
+        let rule = ExpiryRule {
+            prefix: (*rng.pick(&["", "a", "b/", "b/b"])).to_owned(),
+            tags: tags.unwrap_or_default(),
+            objects_s: age_s * rng.below(2),
+            uploads_s: age_s,
+            ..Default::default()
+        };
+        let setting = pb::BucketSetting { rules: vec![rule.clone()], ..Default::default() };
+        self.bucket.configure(Setting::Lifecycle, Some(setting)).await?;
+        if is_due {
+            tokio::time::sleep(Duration::from_millis(1_500)).await;
+        }
+        let removed = self.bucket.expire().await?;
+
+        let page = self.bucket.list(Listing { limit: 10, ..Listing::default() }).await?;
+        let uploads = self.bucket.uploads("").await?;
+        let may_expire = |key: &str| is_due && key.starts_with(&rule.prefix);
+        let count = self.objects.len() + self.uploads.len();
+        self.objects.retain(|key, kept| {
+            let is_covered =
+                rule.objects_s > 0 && rule.tags.iter().all(|it| kept.tags.contains(it));
+            !(may_expire(key) && is_covered) || page.entries.iter().any(|it| it.key == *key)
+        });
+        self.uploads
+            .retain(|key, own| !may_expire(key) || uploads.iter().any(|it| it.id == own.id));
+
+        stats::add("drawn objects and uploads expired", removed as u64);
+        same(("objects", page.entries.len()), ("objects", self.objects.len()))?;
+        same(("uploads", uploads.len()), ("uploads", self.uploads.len()))?;
+        same(removed, count - self.objects.len() - self.uploads.len())
     }
 
     async fn set_policy(&mut self, is_set: bool) -> Step {

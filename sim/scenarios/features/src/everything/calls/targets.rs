@@ -1,11 +1,15 @@
 //! Aims drawn commands at what the run's programs use: their files, volumes, snapshots and sessions.
 //! Otherwise no command would meet a file with an ACL or a hole, or a mount with dirty bytes.
 
-use super::{Stage, commands, machines};
-use mooseng_core::pb::{self, admin_call::Call, volume_request::Kind as Volume};
+use super::{Feature, Stage, commands, machines};
+use mooseng_core::pb::{self, admin_call::Call};
+use mooseng_core::pb::{access_request::Kind as Access, volume_request::Kind as Volume};
 use mooseng_core::posix::trash;
+use mooseng_namespace::tables::Exports;
 use mooseng_sim_world::oracles::truth::{Model, ROOT};
 use mooseng_sim_world::rng::Rng;
+use mooseng_sim_world::world::regions::REGIONS;
+use mooseng_tables::Read;
 
 /// Replaces the target of a drawn command with a live one, most of the time.
 pub fn aim(stage: &Stage, call: &mut Call, rng: &mut Rng) {
@@ -28,12 +32,26 @@ pub fn aim(stage: &Stage, call: &mut Call, rng: &mut Rng) {
         Call::Evict(request) if stage.has_faults() => {
             request.session = session(stage, &model, rng).unwrap_or(request.session);
         }
+        Call::Access(pb::AccessRequest { kind: Some(Access::SetExport(change)) }) => {
+            if let Some(old) = export(stage, change.old.as_ref().map_or("", |it| &it.name)) {
+                let grant = old.grant.map(|it| pb::Grant { read_only: !it.read_only, ..it });
+                change.export = Some(pb::ExportRow { grant, ..old.clone() });
+                change.old = Some(old);
+            }
+        }
+        Call::LimitRegion(limit) if stage.features.has(Feature::Regions) => {
+            limit.region = (*rng.pick(&REGIONS)).to_owned();
+        }
+        Call::OrderRegions(order) if stage.features.has(Feature::Regions) => {
+            order.regions = vec![(*rng.pick(&REGIONS)).to_owned()];
+        }
         _ => machines::aim(stage, call, rng),
     }
 }
 
-fn pick<T: Clone>(all: &[T], rng: &mut Rng) -> Option<T> {
-    (!all.is_empty()).then(|| rng.pick(all).clone())
+/// The leader's row of an export.
+fn export(stage: &Stage, name: &str) -> Option<pb::ExportRow> {
+    stage.cluster.leader_view(&stage.world).ok()?.get::<Exports>(&name.into()).ok()?
 }
 
 /// A volume, one of its snapshots, or a volume in the trash.
@@ -52,7 +70,7 @@ fn source(stage: &Stage, model: &Model, rng: &mut Rng) -> Option<pb::Descent> {
         ..descent(&it.path, trash::NAME)
     }));
     if !removed.is_empty() && rng.chance(1, 2) {
-        return pick(&removed, rng);
+        return rng.pick_any(&removed);
     }
 
     let mut sources = Vec::new();
@@ -64,7 +82,7 @@ fn source(stage: &Stage, model: &Model, rng: &mut Rng) -> Option<pb::Descent> {
             sources.push(descent(&path, ""));
         }
     }
-    pick(&sources, rng)
+    rng.pick_any(&sources)
 }
 
 /// The path of a file, preferably of one that has just changed.
@@ -72,7 +90,7 @@ fn file(model: &Model, rng: &mut Rng) -> Option<String> {
     let mut files = model.now.tree.paths(ROOT);
     files.retain(|(_, ino)| !model.now.tree.node(*ino).is_dir);
     model.prefer_recent(&mut files, |(_, ino)| *ino, rng);
-    Some(pick(&files, rng)?.0)
+    Some(rng.pick_any(&files)?.0)
 }
 
 /// The session of a tenant.
