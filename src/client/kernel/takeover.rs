@@ -132,15 +132,11 @@ impl Frontend {
 
     /// Unsaved files exist only in this process, so no pause could end while one of them waits.
     async fn await_rescues(&self) -> Result<(), &'static str> {
-        let unsaved = &self.client.cache.unsaved;
-        let until = seam::now() + RESCUED_WITHIN;
-        while guard!(TAKEOVER_PAUSES_BESIDE_RESCUE, !unsaved.waiting().is_empty()) {
-            if seam::now() >= until {
-                return Err(
-                    "the mount holds unsaved files that it cannot rescue yet: its log says why",
-                );
-            }
-            sleep(REST).await;
+        let rescued = timeout(RESCUED_WITHIN, self.client.await_rescues()).await;
+        if guard!(TAKEOVER_PAUSES_BESIDE_RESCUE, rescued.is_err()) {
+            return Err(
+                "the mount holds unsaved files that it cannot rescue yet: its log says why",
+            );
         }
         Ok(())
     }

@@ -210,6 +210,21 @@ impl Stage {
         }
     }
 
+    /// Raises all quotas so far that they refuse nothing more.
+    pub async fn lift_quotas(&self) {
+        let (bytes, inodes) = (Some(1 << 30), Some(100_000));
+        for volume in self.volumes() {
+            let request = pb::QuotaRequest { path: (*volume).into(), ..Default::default() };
+            self.insist(Call::Quota(pb::QuotaRequest { bytes, inodes, ..request.clone() })).await;
+
+            let owners = pb::Owner::default().both();
+            for who in owners.into_iter().filter(|_| self.features.has(Feature::OwnerQuotas)) {
+                let owner = Some(pb::OwnerLimit { who: who.0, bytes, inodes });
+                self.insist(Call::Quota(pb::QuotaRequest { owner, ..request.clone() })).await;
+            }
+        }
+    }
+
     /// Takes a snapshot. Returns it with the hosts whose latest changes it may lack, or `None` if
     /// the command has failed.
     pub async fn take_snapshot(&self, volume: &str, name: &str) -> Option<(Snapshot, Vec<String>)> {

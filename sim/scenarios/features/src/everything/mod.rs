@@ -531,24 +531,24 @@ async fn stop_tenants(stage: &Stage, users: &Users) {
     users.stops.store(true, Ordering::Relaxed);
     stage.claims.stops.store(true, Ordering::Relaxed);
     let tenants = stage.world.names(Role::Client);
-    let have_stopped = |except: Option<&String>| {
+    let have_stopped = || {
         let stopped =
             &(&*stage.stopped.lock() | &*users.stopped.lock()) | &*stage.claims.stopped.lock();
         tenants
             .iter()
-            .find(|name| !stopped.contains(*name) && Some(*name) != except)
+            .find(|name| !stopped.contains(*name))
             .map_or(Ok(()), |name| Err(format!("{name} is not served")))
     };
 
-    // The mount that misses deadlines has files to rescue. If a quota refuses them, its unmount
-    // waits a minute for room before it gives up.
-    let may_wait = stage.features.has(Feature::Quotas);
-    let waiting = may_wait.then(|| calls::impatient_machine(first_program(&stage.world)));
+    // A mount waits for as long as a quota has no room for its rescued files.
     let began_ns = trace::now_ns();
-    let others = || have_stopped(waiting.as_ref());
-    within("ms until the tenants had stopped", CONVERGED, began_ns, others).await;
-    let bound = CONVERGED + Duration::from_secs(60);
-    within("ms until all rescues had ended", bound, began_ns, || have_stopped(None)).await;
+    if stage.features.has(Feature::Quotas) {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        if have_stopped().is_err() {
+            stage.lift_quotas().await;
+        }
+    }
+    within("ms until the tenants had stopped", CONVERGED, began_ns, have_stopped).await;
 }
 
 /// The number of the first machine whose program draws calls.

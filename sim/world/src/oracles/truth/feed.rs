@@ -47,9 +47,25 @@ pub struct Feeds {
 #[derive(Clone, Debug)]
 pub struct Place {
     top: u64,
-    /// The next change, and the paths under which the reader has had it.
-    possible: BTreeSet<(usize, Vec<Option<String>>)>,
+    possible: BTreeSet<Position>,
     switches: u32,
+}
+
+/// One place in the list of changes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    /// The number of the next change.
+    at: usize,
+    /// The paths under which the reader has had that change.
+    had: Vec<Option<String>>,
+    /// A gap may have taken the first paths of that change.
+    follows_gap: bool,
+}
+
+impl Position {
+    fn before(at: usize) -> Position {
+        Position { at, had: Vec::new(), follows_gap: false }
+    }
 }
 
 fn ways_to(tree: &Tree, ino: u64) -> Vec<Way> {
@@ -154,7 +170,7 @@ impl Feeds {
     /// The place of a reader of the directory `top` that has begun since these numbers of changes and
     /// switches.
     pub fn place(&self, top: u64, (since, switches): (usize, u32)) -> Place {
-        let possible = (since..=self.count()).map(|at| (at, Vec::new())).collect();
+        let possible = (since..=self.count()).map(Position::before).collect();
         Place { top, possible, switches }
     }
 
@@ -164,19 +180,14 @@ impl Feeds {
     }
 
     /// The places from this one on at which nothing that the reader must get lies in between.
-    fn onwards(
-        &self,
-        top: u64,
-        (mut at, mut had): (usize, Vec<Option<String>>),
-    ) -> Vec<(usize, Vec<Option<String>>)> {
-        let mut all = vec![(at, had.clone())];
-        let may_pass = |it: &Happened, had: &Vec<_>| {
-            it.ways.len() > NAMES_MAX || it.paths(top).len() == had.len()
+    fn onwards(&self, top: u64, mut from: Position) -> Vec<Position> {
+        let mut all = vec![from.clone()];
+        let may_pass = |it: &Happened, from: &Position| {
+            from.follows_gap || it.ways.len() > NAMES_MAX || it.paths(top).len() == from.had.len()
         };
-        while self.changes.get(at).is_some_and(|it| may_pass(it, &had)) {
-            at += 1;
-            had.clear();
-            all.push((at, Vec::new()));
+        while self.changes.get(from.at).is_some_and(|it| may_pass(it, &from)) {
+            from = Position::before(from.at + 1);
+            all.push(from.clone());
         }
         all
     }
@@ -184,15 +195,16 @@ impl Feeds {
     /// Moves a reader past the change that it has got.
     pub fn vet(&self, place: &mut Place, found: &Change) -> Result<(), String> {
         let top = place.top;
-        let first = place.possible.first().map_or(0, |it| it.0);
+        let first = place.possible.first().map_or(0, |it| it.at);
         if found.kind() == ChangeKind::Gap {
             let has_cause = self.was_small || self.switches > place.switches;
-            *place = self.place(top, (first, place.switches));
+            let after_gap = |at| Position { follows_gap: true, ..Position::before(at) };
+            place.possible = (first..=self.count()).map(after_gap).collect();
             return if has_cause { Ok(()) } else { Err("it gets a gap without a cause".into()) };
         }
         let shown = |path: Option<&std::path::Path>| path.map(|it| it.display().to_string());
         let new = shown(found.path());
-        let fits = |(at, had): &(usize, Vec<_>)| {
+        let fits = |Position { at, had, .. }: &Position| {
             self.changes.get(*at).is_some_and(|it| {
                 (it.kind, it.ino, it.user) == (found.kind(), found.ino(), found.user())
                     && it.host == found.host()
@@ -203,7 +215,10 @@ impl Feeds {
             })
         };
         let reached = place.possible.iter().flat_map(|it| self.onwards(top, it.clone()));
-        let next = reached.filter(fits).map(|(at, had)| (at, [had, vec![new.clone()]].concat()));
+        let next = reached.filter(fits).map(|mut it| {
+            it.had.push(new.clone());
+            it
+        });
         let next = BTreeSet::from_iter(next);
         if next.is_empty() {
             return Err(format!(
@@ -218,7 +233,7 @@ impl Feeds {
     /// What the reader must get next; `None` if it may have had all.
     pub fn missing(&self, place: &Place) -> Option<String> {
         let ends = place.possible.iter().filter_map(|it| self.onwards(place.top, it.clone()).pop());
-        let next = self.changes.get(ends.map(|(at, _)| at).max()?)?;
+        let next = self.changes.get(ends.map(|it| it.at).max()?)?;
         Some(format!("the next change below {} is {next:?}", place.top))
     }
 }

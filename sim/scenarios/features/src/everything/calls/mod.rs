@@ -95,11 +95,6 @@ pub fn add_programs(stage: &Arc<Stage>, first: u32) {
     add::<deadlines::Impatient>(stage, first + 2);
 }
 
-/// The machine that [`add_programs`] gives the mount with a short deadline.
-pub fn impatient_machine(first: u32) -> String {
-    format!("c{}", first + 2)
-}
-
 fn add<G: Generator + 'static>(stage: &Arc<Stage>, number: u32) {
     if stage.features.has(G::FEATURE) {
         let shared = stage.clone();
