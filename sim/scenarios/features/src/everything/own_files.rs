@@ -116,6 +116,12 @@ impl Tenant {
         self.calls(self.home.files[at].ino, what);
     }
 
+    /// The content of a file, for the change that a call has just made.
+    fn changed(&mut self, at: usize) -> &mut Content {
+        self.home.files[at].lost_sessions = self.losses().sessions.0;
+        &mut self.home.files[at].content
+    }
+
     pub async fn write(&mut self) -> Step {
         let (at, file) = self.draw_file().await?;
         let range = self.draw_range(self.home.files[at].content.size());
@@ -126,7 +132,7 @@ impl Tenant {
         let bytes = noise(&mut self.rng, range.end - range.start);
         self.changes(at, format!("write {range:?}"));
         self.mount.write(file, range.start, &bytes).await?;
-        self.home.files[at].content.put(range.start, bytes);
+        self.changed(at).put(range.start, bytes);
         Ok(())
     }
 
@@ -179,7 +185,7 @@ impl Tenant {
             self.draw_range(self.home.files[at].content.size()).start * self.rng.below(4).min(1);
         self.changes(at, format!("truncate to {size}"));
         self.mount.truncate(file, size).await?;
-        self.home.files[at].content.resize(size);
+        self.changed(at).resize(size);
         Ok(())
     }
 
@@ -189,7 +195,7 @@ impl Tenant {
         let keeps_size = self.rng.chance(1, 2);
         self.changes(at, format!("punch {range:?}; keep the size: {keeps_size}"));
         self.mount.punch(file, &range, keeps_size).await?;
-        let content = &mut self.home.files[at].content;
+        let content = self.changed(at);
         let stored = content.stored();
         content.grow(if keeps_size { 0 } else { range.end });
         content.clear(range);
@@ -227,7 +233,7 @@ impl Tenant {
         if done > from.end - from.start {
             return Err(Trouble::Wrong(target.ino, format!("it covers {done} bytes")));
         }
-        self.home.files[at].content.copy(content, from.start..from.start + done, to.start);
+        self.changed(at).copy(content, from.start..from.start + done, to.start);
         if done > 0 {
             Feature::Clones.took_effect();
         }
@@ -241,7 +247,7 @@ impl Tenant {
         Ok(self.mount.client.convert(InodeId(file.ino), class).await?)
     }
 
-    async fn set_note(&mut self) -> Step {
+    pub async fn set_note(&mut self) -> Step {
         let len = *self.rng.pick(&[1, 40, 3_000]);
         let value = noise(&mut self.rng, len);
         self.set_xattr(XATTR, value).await
@@ -277,7 +283,7 @@ impl Tenant {
     }
 
     /// Links, renames or removes a file.
-    async fn change_names(&mut self) -> Step {
+    pub async fn change_names(&mut self) -> Step {
         let from = self.draw_path();
         let to = self.draw_path();
         let Some(at) = self.home.names.get(&from).copied() else { return Ok(()) };

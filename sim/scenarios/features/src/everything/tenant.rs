@@ -38,6 +38,8 @@ pub struct Own {
     /// It has stayed open since the log last had its content, so its descriptor is owed each error.
     pub is_owed_errors: bool,
     pub lock: Option<OwnLock>,
+    /// How many sessions the mount had lost when it accepted the last change.
+    pub lost_sessions: u64,
     /// The tenant does not know its content any more.
     pub is_void: bool,
 }
@@ -65,7 +67,7 @@ impl Home {
 #[derive(Clone, Copy, Default, PartialEq)]
 pub struct Losses {
     /// The lost sessions, as the mount knows them and as the masters do.
-    sessions: (u64, usize),
+    pub sessions: (u64, usize),
     resumed_sessions: usize,
     write_backs: u64,
 }
@@ -349,7 +351,11 @@ impl Tenant {
             self.stage.truth.model().wrong(ino, &format!("{call} {what}"));
         }
         self.context.say(&format!("gives its home up after {trouble:?}"));
+        let lost_before = self.home.losses.sessions.0;
+        let has_lost_session = self.losses().sessions.0 > lost_before;
+        let files = if has_lost_session { self.files_to_rescue(lost_before) } else { Vec::new() };
         self.forget_home().await;
+        self.check_rescues(files).await;
     }
 
     /// Removes the files that a quota may have cut short, and an old home.

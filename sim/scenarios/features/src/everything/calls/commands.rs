@@ -179,5 +179,6 @@ fn snapshot(rng: &mut Rng) -> pb::SnapshotRequest {
         never Lock | Sent | Release | Purge | Mark | Expire
     };
     let command = Some(pb::SnapshotCmd { volume: 0, kind: Some(kind) });
-    pb::SnapshotRequest { path: path(rng), command, ..Default::default() }
+    let command = command.filter(|_| rng.chance(7, 8));
+    pb::SnapshotRequest { path: path(rng), command, with_sizes: true, ..Default::default() }
 }
