@@ -247,6 +247,13 @@ async fn change<F: Future<Output = Changed>>(
         let _alone = core.changing.lock().await;
         let mut backoff = Backoff::constant(core.limits.heartbeat);
         loop {
+            // A leader that has removed itself steps down only at openraft's next tick, and openraft
+            // does not refuse its changes until then.
+            let is_member = core.members().iter().any(|member| member.node == core.node);
+            if guard!(REMOVED_LEADER_CHANGES_MEMBERS, !is_member) {
+                return Err(core.not_leader());
+            }
+
             match begin().await {
                 Ok(_) => return Ok(()),
                 Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(

@@ -61,6 +61,8 @@ pub const ALL: &[Regression] = regressions! {
         Bug("INVITATION_OUTLASTS_OUTAGE");
     two_shards_on_a_server_part_although_their_kind_of_disk_is_scarce in moved_fast_disks:
         Bug("SCARCE_KIND_KEEPS_SHARDS_TOGETHER");
+    a_removed_leader_changes_no_members in removed_leader:
+        Bug("REMOVED_LEADER_CHANGES_MEMBERS");
     no_shard_of_a_busy_server_is_computed_from_a_stopped_one in two_slow_servers:
         Bug("SHARD_COMPUTED_FROM_SLOW_SERVER");
 };

@@ -32,6 +32,7 @@ pub static SUBJECT: Subject = Subject {
         membership_half_changed::SCENARIO,
         rejoined_master_lost::SCENARIO,
         removed_master::SCENARIO,
+        removed_master::TWO_AT_ONCE,
         wrong_clock::SCENARIO,
         upgrade::SCENARIO,
         leader_lease::SCENARIO,

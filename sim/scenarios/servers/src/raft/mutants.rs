@@ -6,6 +6,8 @@ use mooseng_sim_world::scenario::Planted;
 pub(super) const ALL: &[Planted] = planted! {
     READ_BEFORE_LOG_APPLIED in [only_master_restarts 20]:
         "a restarted leader answers reads before it has applied its log";
+    REMOVED_LEADER_CHANGES_MEMBERS in [removed_leader 4]:
+        "a leader that has removed itself begins another change of the membership";
     WRONG_CLOCK_KEEPS_LEADING in [wrong_clock 0]:
         "a leader whose clock is wrong continues to lead";
     RULES_RAISED_TOO_EARLY in [upgrade 4]:

@@ -25,6 +25,33 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
+pub const TWO_AT_ONCE: Scenario = Scenario {
+    name: "removed_leader",
+    about: "the leader removes itself while the removal of another master waits for its turn",
+    seeds: 1,
+    must_count: &["masters removed"],
+    run: |seed| Box::pin(remove_two(seed)),
+    ..SCENARIO
+};
+
+/// O7: the removed leader leaves the second change to its successor.
+async fn remove_two(seed: u64) {
+    let day = CalmDay::new(seed).masters(5).begin().await;
+    let Day { world, cluster, .. } = &day;
+    day.leader().await;
+    let leader = cluster.leader(world).expect("a master leads").node();
+    let follower = cluster.get(&day.followers()[0]).expect("it runs").node();
+
+    let second = async {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        cluster.remove_master(world, follower).await
+    };
+    let _ = tokio::join!(cluster.remove_master(world, leader), second);
+
+    is_removed(&day, leader, 4).await;
+    is_removed(&day, follower, 3).await;
+}
+
 async fn run(seed: u64) {
     let day = CalmDay::new(seed).masters(3).begin().await;
     let Day { world, cluster, .. } = &day;
@@ -50,19 +77,19 @@ async fn run(seed: u64) {
     }
     cluster.has_quorum(world, LEADER).await;
     world.restart(down).await;
-    is_removed(&day, number).await;
+    is_removed(&day, number, 2).await;
     world.kill(removed);
     cluster.has_quorum(world, LEADER).await;
 }
 
-/// Retries the removal until it succeeds. The leader refuses it until the restarted master has
+/// Retries the removal until at most so many members are left. The leader refuses it until the restarted master has
 /// answered.
-async fn is_removed(day: &Day, node: NodeId) {
+async fn is_removed(day: &Day, node: NodeId, members_max: usize) {
     let mut last = Ok(());
     for _ in 0..100 {
         last = day.cluster.remove_master(&day.world, node).await;
         let leader = day.cluster.leader(&day.world);
-        if last.is_ok() && leader.is_some_and(|leader| leader.members().len() == 2) {
+        if last.is_ok() && leader.is_some_and(|leader| leader.members().len() <= members_max) {
             return stats::count("masters removed");
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
