@@ -84,6 +84,8 @@ pub const ALL: &[Regression] = regressions! {
         Bug("TAKING_BACK_NEEDS_SESSION");
     a_takeover_is_soon_refused_beside_an_unsaved_file in takeover_beside_rescue:
         Bug("TAKEOVER_PAUSES_BESIDE_RESCUE");
+    a_snapshot_names_a_mount_that_expires_meanwhile in expiry_during_snapshot:
+        Bug("EXPIRED_MOUNT_COUNTS_AS_FLUSHED");
     a_close_that_is_given_up_hides_no_error in given_up_files:
         Arranged;
     a_restored_volume_lacks_older_names_that_are_dated_later in volume_removed_in_the_past:

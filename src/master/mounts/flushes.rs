@@ -8,6 +8,7 @@ use mooseng_namespace::Covers;
 use mooseng_namespace::tables::Sessions;
 use mooseng_tables::{Read, TableError};
 use mooseng_wire::{Refusal, RefusalCode};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long the leader waits for the mounts, and how often it looks meanwhile.
@@ -17,7 +18,37 @@ const FLUSH_CHECKED_EVERY: Duration = Duration::from_millis(2);
 /// Has the mounts that may change the volume commit their changes. Returns the hosts of those that
 /// have not in time.
 pub(crate) async fn flush_mounts(shared: &Shared, volume: u64) -> Result<Vec<String>, Refusal> {
-    flush_sessions(shared, writers(shared, volume).map_err(shared.stops())?).await
+    let asked = writers(shared, volume).map_err(shared.stops())?;
+    let mut silent = flush_sessions(shared, asked.clone()).await?;
+
+    for host in lapsed(shared, volume, asked).map_err(shared.stops())? {
+        if guard!(EXPIRED_MOUNT_COUNTS_AS_FLUSHED, !silent.contains(&host)) {
+            silent.push(host);
+        }
+    }
+    Ok(silent)
+}
+
+/// The hosts whose sessions have expired or were resumed since the leader has `asked` for a flush. The
+/// leader no longer waits for these mounts, but they may still commit their changes.
+fn lapsed(
+    shared: &Shared,
+    volume: u64,
+    asked: Vec<(SessionId, String)>,
+) -> Result<Vec<String>, TableError> {
+    let asked = BTreeMap::from_iter(asked);
+    let mut all = asked.clone();
+    all.extend(writers(shared, volume)?);
+
+    let view = shared.raft.view();
+    let mut hosts = Vec::new();
+    for (id, host) in all {
+        let row = view.get::<Sessions>(&id)?.unwrap_or_default();
+        let has_lapsed =
+            if asked.contains_key(&id) { row.leftover.is_some() } else { row.is_resumed };
+        hosts.extend(has_lapsed.then_some(host));
+    }
+    Ok(hosts)
 }
 
 /// [`flush_mounts`] for these sessions, each with its host.

@@ -15,7 +15,7 @@ use mooseng_proptests::{
 use mooseng_sim_support::calm_day::{CalmDay, Machine};
 use mooseng_sim_support::files::calm;
 use mooseng_sim_support::strikes::masters_know_rules;
-use mooseng_sim_world::cluster::full::connect;
+use mooseng_sim_world::cluster::mounts::connect;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::oracles::namespace::Namespace;
 use mooseng_sim_world::scenario::Scenario;

@@ -3,7 +3,8 @@
 //! cluster. The scenario and its programs wait for each other's steps.
 
 use mooseng_client::{Client, ClientConfig};
-use mooseng_sim_world::cluster::full::{Cluster, Errand, connect, errand, upgrade};
+use mooseng_sim_world::cluster::full::Cluster;
+use mooseng_sim_world::cluster::mounts::{Errand, connect, errand, upgrade};
 use mooseng_sim_world::failure::{Oracle, stuck};
 use mooseng_sim_world::kernel::Kernel;
 use mooseng_sim_world::oracles::liveness::{CONVERGED, reaches};

@@ -1,7 +1,5 @@
 //! A whole cluster: masters, chunkservers and mounts, started as the daemons start them.
 
-pub use super::mounts::{Errand, connect, connect_to, errand, mount, upgrade};
-
 use super::roaming::Roaming;
 use super::survivors::Survivors;
 use super::{CLUSTER, MASTER_PORT, chunkserver_ip, master_ip};

@@ -4,7 +4,7 @@ pub mod administrator;
 pub mod full;
 pub mod grpc;
 pub mod hands;
-mod mounts;
+pub mod mounts;
 pub mod old_mount;
 pub mod power;
 pub mod raft_only;

@@ -19,7 +19,7 @@ use mooseng_sim_servers::upkeep::insist;
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine};
 use mooseng_sim_support::strikes::masters_know_rules;
 use mooseng_sim_world::cluster::administrator::Administrator;
-use mooseng_sim_world::cluster::full::connect_to;
+use mooseng_sim_world::cluster::mounts::connect_to;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::{Kernel, Process};
 use mooseng_sim_world::scenario::Subject;

@@ -28,7 +28,7 @@ use mooseng_sim_support::admin_calls::about_history;
 use mooseng_sim_support::calm_day::CalmDay;
 use mooseng_sim_support::strikes::masters_know_rules;
 use mooseng_sim_world::cluster::administrator::Administrator;
-use mooseng_sim_world::cluster::full::{self, Cluster};
+use mooseng_sim_world::cluster::{full::Cluster, mounts};
 use mooseng_sim_world::failure::{Oracle, stuck};
 use mooseng_sim_world::oracles::liveness::{CONVERGED, within};
 use mooseng_sim_world::oracles::log::Log;
@@ -195,7 +195,7 @@ impl Claims {
     /// Adds the machine of a driver.
     pub fn add(self: &Arc<Claims>, number: u32) {
         let claims = self.clone();
-        full::mount(&self.world, number, move |context, config| {
+        mounts::mount(&self.world, number, move |context, config| {
             Box::pin(driver::run(claims.clone(), context, config))
         });
     }
@@ -303,9 +303,11 @@ async fn run(seed: u64) {
     .await;
     claims.come_to_rest().await;
     let shared = claims.clone();
-    full::errand(world, 100, move |context, config| driver::audit(shared.clone(), context, config))
-        .ends(CONVERGED * 4, "the audit does not end")
-        .await;
+    mounts::errand(world, 100, move |context, config| {
+        driver::audit(shared.clone(), context, config)
+    })
+    .ends(CONVERGED * 4, "the audit does not end")
+    .await;
     cluster.check_tables(world);
     claims.remove_all().await;
     while cluster.ask(world, about_history("", snapshot_cmd::Kind::EmptyTrash(true))).await.is_err()

@@ -14,7 +14,7 @@ use mooseng_core::pb::{self, snapshot_cmd::Kind};
 use mooseng_core::posix::{SUMS, trash};
 use mooseng_namespace::tables::{Chunks, Inodes, Past, Refs, Volumes};
 use mooseng_sim_support::admin_calls::about_history;
-use mooseng_sim_world::cluster::full::{connect, errand};
+use mooseng_sim_world::cluster::mounts::{connect, errand};
 use mooseng_sim_world::oracles::liveness::within;
 use mooseng_sim_world::oracles::truth::{PURGED, ROOT, Snapshot};
 use mooseng_sim_world::plan::{self, FaultClass};

@@ -21,7 +21,7 @@ use mooseng_sim_support::calm_day::{CalmDay, Day, Machine, silence_client};
 use mooseng_sim_support::files::{MADE, REPAIRED, calm, create, make_long, makes_and_reads_long};
 use mooseng_sim_support::strikes::masters_know_rules;
 use mooseng_sim_world::cluster::administrator::Administrator;
-use mooseng_sim_world::cluster::full::connect_to;
+use mooseng_sim_world::cluster::mounts::connect_to;
 use mooseng_sim_world::cluster::rows::{chunks_with_data, machine};
 use mooseng_sim_world::disk::{DISK_BYTES, SimDisk};
 use mooseng_sim_world::failure::{Oracle, violation};
@@ -216,7 +216,7 @@ pub async fn with_kernel(machine: &Machine) -> Mount {
 }
 
 /// Takes a snapshot as soon as a master leads. Returns the mounts that it names as silent.
-async fn take(day: &Day, name: &'static str) -> Vec<String> {
+pub(super) async fn take(day: &Day, name: &'static str) -> Vec<String> {
     let new = pb::SnapshotRow { name: name.into(), ..Default::default() };
     let call = about_history("", pb::snapshot_cmd::Kind::Take(new));
     loop {

@@ -8,7 +8,7 @@ use mooseng_core::pb::{self, admin_call::Call};
 use mooseng_namespace::tables::Chunks;
 use mooseng_sim_servers::full_disks::uneven_servers::RESERVE_BYTES;
 use mooseng_sim_support::files::noise;
-use mooseng_sim_world::cluster::full::{connect, errand};
+use mooseng_sim_world::cluster::mounts::{connect, errand};
 use mooseng_sim_world::cluster::rows::machine;
 use mooseng_sim_world::disk::SimDisk;
 use mooseng_sim_world::failure::{Oracle, violation};

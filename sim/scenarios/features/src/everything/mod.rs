@@ -171,6 +171,7 @@ pub static SUBJECT: Subject = Subject {
         corner_cases::chunkservers::DISK_FAILS_AT_START,
         corner_cases::far_snapshot::SCENARIO,
         corner_cases::mounts::SLOW_FAILED_TAKEOVER,
+        corner_cases::mounts::EXPIRY_DURING_SNAPSHOT,
         corner_cases::mounts::REFUSED_WRITER,
         corner_cases::mounts::TAKEOVER_BESIDE_RESCUE,
         corner_cases::upkeep::IMMOVABLE_CHUNKS,

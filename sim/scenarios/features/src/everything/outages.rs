@@ -19,10 +19,6 @@ pub const RESCUED: &str = "rescued files compared";
 impl Tenant {
     /// Makes some changes, and then has the session evicted or lets it expire.
     pub async fn lose_session(&mut self) -> Step {
-        if !self.stage.has_faults() {
-            return Ok(());
-        }
-
         if self.stage.features.has(Feature::Locks)
             && self.mount.has_kernel()
             && self.rng.chance(1, 2)
@@ -31,6 +27,9 @@ impl Tenant {
         }
         self.write().await?;
 
+        if !self.stage.has_faults() {
+            return Ok(());
+        }
         let is_cut_off = self.rng.chance(2, 3) && plan::strikes(FaultClass::BlackHole);
         if is_cut_off {
             self.begin_outage();
@@ -90,9 +89,7 @@ impl Tenant {
     }
 
     async fn have_evicted(&mut self) {
-        let is_own = |(_, host): &(u64, &str)| *host == self.host;
-        let session = self.stage.truth.model().live_sessions().find(is_own).map(|it| it.0);
-        let Some(session) = session else { return };
+        let Some(session) = self.session() else { return };
         if self.stage.ask(Call::Evict(pb::EvictRequest { session })).await.is_ok() {
             Feature::Outages.took_effect();
         }

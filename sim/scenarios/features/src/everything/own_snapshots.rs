@@ -19,7 +19,10 @@ impl Tenant {
         let volume = *self.rng.pick(&Vec::from_iter(around));
         let name = format!("{}-{}", self.host, trace::now_ns());
         self.calls(0, format!("take the snapshot {name} of {volume:?}"));
+        let session = self.session();
         let taken = stage.take_snapshot(volume, &name).await;
+        // The leader neither asks nor names a mount whose session had ended before the command.
+        let taken = taken.filter(|_| session.is_some() && session == self.session());
         let compared = match taken {
             Some((snapshot, silent)) if !silent.contains(&self.host) => {
                 self.compare_with(&snapshot.tree)

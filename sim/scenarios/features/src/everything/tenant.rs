@@ -11,7 +11,7 @@ use super::{Stage, VOLUMES};
 use bytes::Bytes;
 use mooseng_client::ClientConfig;
 use mooseng_core::errno::Errno;
-use mooseng_sim_world::cluster::full::{connect_to, mount, upgrade};
+use mooseng_sim_world::cluster::mounts::{connect_to, mount, upgrade};
 use mooseng_sim_world::disk::SimDisk;
 use mooseng_sim_world::oracles::truth::Content;
 use mooseng_sim_world::rng::Rng;
@@ -260,6 +260,12 @@ impl Tenant {
         let _ = self.mount.client.sync_all().await;
         self.stage.homes.lock().remove(&self.context.name);
         (self.home.began_ns, self.home.losses) = (trace::now_ns(), self.losses());
+    }
+
+    /// The mount's session, unless the masters have ended it.
+    pub fn session(&self) -> Option<u64> {
+        let model = self.stage.truth.model();
+        model.live_sessions().find(|(_, host)| *host == self.host).map(|(session, _)| session)
     }
 
     pub fn losses(&self) -> Losses {

@@ -186,6 +186,7 @@ impl Visitor<'_> {
                 || removed.had_others
                 || removed.removed_ns > since_ns
                 || dir_names() != had_name
+                || !truth.model().is_reachable(removed.dir)
                 || truth.model().is_renamed(removed.dir, since_ns)
         };
         let names = self.mount.list(listed).await.map_err(Trouble::Failed);

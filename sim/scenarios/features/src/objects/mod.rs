@@ -22,7 +22,8 @@ use mooseng_sim_servers::chaos::damage_chaos;
 use mooseng_sim_support::admin_calls::without_resumption;
 use mooseng_sim_support::calm_day::CalmDay;
 use mooseng_sim_support::strikes::masters_know_rules;
-use mooseng_sim_world::cluster::full::{self, connect, errand};
+use mooseng_sim_world::cluster::mounts;
+use mooseng_sim_world::cluster::mounts::{connect, errand};
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::oracles::liveness::{CONVERGED, within};
 use mooseng_sim_world::oracles::log::Log;
@@ -151,7 +152,7 @@ impl Users {
     pub fn add(self: &Arc<Users>, number: u32) {
         let users = self.clone();
         let is_gateway = number % 2 == 1;
-        full::mount(&self.world, number, move |context, config| {
+        mounts::mount(&self.world, number, move |context, config| {
             let users = users.clone();
             Box::pin(async move {
                 let process = users.start(context, config, is_gateway).await;

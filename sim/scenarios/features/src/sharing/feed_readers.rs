@@ -14,7 +14,7 @@ use mooseng_core::seam;
 use mooseng_sim_servers::upkeep::insist;
 use mooseng_sim_support::calm_day::{CalmDay, Day};
 use mooseng_sim_support::strikes::masters_know_rules;
-use mooseng_sim_world::cluster::full::{connect, mount};
+use mooseng_sim_world::cluster::mounts::{connect, mount};
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::oracles::truth::{ROOMY, ROOT, Truth};
 use mooseng_sim_world::rng::Rng;

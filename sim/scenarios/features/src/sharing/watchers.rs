@@ -7,7 +7,7 @@ use mooseng_client::ClientConfig;
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::{self, FeedCursor, admin_call::Call};
 use mooseng_core::seam::Mutex;
-use mooseng_sim_world::cluster::full::{connect, mount};
+use mooseng_sim_world::cluster::mounts::{connect, mount};
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::oracles::liveness::{CONVERGED, within};
 use mooseng_sim_world::oracles::truth::{Place, ROOT, Truth};

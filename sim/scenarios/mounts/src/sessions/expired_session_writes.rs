@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use mooseng_client::{Client, Handle};
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine, silence_client};
 use mooseng_sim_support::files::{READ_WRITE, calm, create, names, open};
-use mooseng_sim_world::cluster::full::Errand;
+use mooseng_sim_world::cluster::mounts::Errand;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::oracles::liveness::CONVERGED;
 use mooseng_sim_world::plan::{self, FaultClass};

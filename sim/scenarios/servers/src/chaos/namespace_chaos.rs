@@ -10,7 +10,8 @@
 //! error from the disk. Single frames are often lost, doubled and late.
 
 use mooseng_sim_support::strikes::frequent_frame_faults;
-use mooseng_sim_world::cluster::full::{Cluster, connect, mount};
+use mooseng_sim_world::cluster::full::Cluster;
+use mooseng_sim_world::cluster::mounts::{connect, mount};
 
 use mooseng_client::{Client, Handle, NewFile, NewNode, SetAttr, SetTime};
 use mooseng_core::errno::Errno;

@@ -12,7 +12,7 @@ use mooseng_core::checksum::block_crcs;
 use mooseng_core::ids::{ChunkId, Generation};
 use mooseng_core::limits::{BLOCK_BYTES, Limits};
 use mooseng_core::{pb, seam};
-use mooseng_sim_world::cluster::full::errand;
+use mooseng_sim_world::cluster::mounts::errand;
 use mooseng_sim_world::cluster::{CLUSTER, chunkserver_ip};
 use mooseng_sim_world::disk::{DISK_BYTES, SimDisk};
 use mooseng_sim_world::failure::{Oracle, violation};

@@ -13,7 +13,7 @@ use mooseng_namespace::tables::{Authority, Servers};
 use mooseng_sim_support::calm_day::{CalmDay, Day};
 use mooseng_sim_support::files::{make, read};
 use mooseng_sim_world::cluster::administrator::Administrator;
-use mooseng_sim_world::cluster::full::connect;
+use mooseng_sim_world::cluster::mounts::connect;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::oracles::liveness::within;
 use mooseng_sim_world::rng::Rng;

@@ -295,6 +295,15 @@ impl Model {
         self.renamed_ns.get(&ino).is_some_and(|at_ns| *at_ns >= since_ns)
     }
 
+    /// Whether a directory has a name, or lies in the trash of such a one. After a clock was set back,
+    /// a removed directory can expire before the names that were removed from it.
+    pub fn is_reachable(&self, dir: u64) -> bool {
+        let mut removals = self.now.history.trash.values().filter(|it| it.ino == dir);
+        dir == ROOT
+            || self.now.tree.node(dir).names > 0
+            || removals.any(|it| self.is_reachable(it.dir))
+    }
+
     /// Adds a line to the operations on an inode, which a report lists.
     pub fn note(&mut self, ino: u64, what: &str) {
         let line = format!("{:>9.4} {what}", trace::now_ns() as f64 / 1e9);

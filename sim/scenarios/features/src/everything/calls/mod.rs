@@ -24,7 +24,7 @@ use clap::ValueEnum;
 use mooseng_client::{Client, ClientConfig};
 use mooseng_core::errno::Errno;
 use mooseng_core::limits::Limits;
-use mooseng_sim_world::cluster::full::{connect, mount};
+use mooseng_sim_world::cluster::mounts::{connect, mount};
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::rng::Rng;
 use mooseng_sim_world::world::NodeContext;

@@ -23,7 +23,7 @@ use mooseng_offsite::send::{self, Progress};
 use mooseng_offsite::{Archive, Error, verify};
 use mooseng_sim_support::admin_calls::about_history;
 use mooseng_sim_world::cluster::client_ip;
-use mooseng_sim_world::cluster::full::{connect_to, errand, mount};
+use mooseng_sim_world::cluster::mounts::{connect_to, errand, mount};
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::rng::Rng;
 use mooseng_sim_world::trace;

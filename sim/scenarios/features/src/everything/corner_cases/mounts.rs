@@ -8,10 +8,10 @@ use crate::everything::coincidences::{self, ARRANGED, with_kernel};
 use bytes::Bytes;
 use mooseng_core::pb::{self, access_request::Kind, admin_call::Call};
 use mooseng_sim_support::admin_calls::evict;
-use mooseng_sim_support::calm_day::{CalmDay, Machine};
+use mooseng_sim_support::calm_day::{CalmDay, Machine, silence_client};
 use mooseng_sim_support::files::{calm, create, written};
 use mooseng_sim_support::strikes::masters_know_rules;
-use mooseng_sim_world::cluster::full::{connect_to, upgrade};
+use mooseng_sim_world::cluster::mounts::{connect_to, upgrade};
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::{O_CREAT, O_RDWR};
 use mooseng_sim_world::oracles::liveness::CONVERGED;
@@ -39,6 +39,13 @@ pub const TAKEOVER_BESIDE_RESCUE: Scenario = Scenario {
     name: "takeover_beside_rescue",
     about: "a new process wants a mount whose unsaved file has no room for its rescue",
     run: |seed| Box::pin(takeover_beside_rescue(seed)),
+    ..coincidences::SCENARIO
+};
+
+pub const EXPIRY_DURING_SNAPSHOT: Scenario = Scenario {
+    name: "expiry_during_snapshot",
+    about: "the session of a silent mount expires while a snapshot waits for it",
+    run: |seed| Box::pin(expiry_during_snapshot(seed)),
     ..coincidences::SCENARIO
 };
 
@@ -144,5 +151,20 @@ async fn takeover_beside_rescue(seed: u64) {
     day.steps.wait_for(REFUSED).await;
     limit_inodes(100).await;
     program.ends(CONVERGED, "the mount is not taken over after the rescue").await;
+    stats::count(ARRANGED);
+}
+
+/// O23: the command names the mount, which may resume its session and commit older changes.
+async fn expiry_during_snapshot(seed: u64) {
+    let day = CalmDay::new(seed).begin().await;
+    masters_know_rules(&day).await;
+    let program = day.program(1, |machine: Machine| async move { machine.mount().await });
+    program.ends(CONVERGED, "no mount begins").await;
+
+    silence_client(&day.world);
+    sleep(day.world.limits().session_ttl - Duration::from_secs(3)).await;
+    if coincidences::take(&day, "late").await != ["c1"] {
+        violation(Oracle::History, "a snapshot does not name a mount that has expired meanwhile");
+    }
     stats::count(ARRANGED);
 }

@@ -26,7 +26,7 @@ use mooseng_core::seam::Mutex;
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine, Steps, Twist, silence};
 use mooseng_sim_support::files::calm;
 use mooseng_sim_support::strikes::{disturb, masters_know_rules, strike_leaders};
-use mooseng_sim_world::cluster::full::connect;
+use mooseng_sim_world::cluster::mounts::connect;
 use mooseng_sim_world::failure::{Oracle, stuck, violation};
 use mooseng_sim_world::kernel::{Fd, Kernel, O_CREAT, O_RDWR, Process};
 use mooseng_sim_world::oracles::early::Early;

@@ -32,7 +32,7 @@ use mooseng_raft::RESERVE;
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine, Steps, Twist, silence};
 use mooseng_sim_support::files::calm;
 use mooseng_sim_support::strikes::{disturb, masters_know_rules, strike_leaders};
-use mooseng_sim_world::cluster::full::connect;
+use mooseng_sim_world::cluster::mounts::connect;
 use mooseng_sim_world::cluster::old_mount::OldMount;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::Kernel;

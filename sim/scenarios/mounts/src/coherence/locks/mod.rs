@@ -141,8 +141,8 @@ struct Mount {
     kernel: Arc<Kernel>,
     steps: Steps,
     shared: Shared,
-    /// For each error that has reported a loss in a closed file, how many bytes the mount had lost
-    /// by then.
+    /// For each error that has reported a loss in a closed file, how many write-backs had failed by
+    /// then.
     reported: Mutex<Vec<u64>>,
 }
 
@@ -272,9 +272,10 @@ impl Mount {
     fn reports_loss(&self) -> bool {
         let stats = self.kernel.stats();
         let mut reported = self.reported.lock();
-        reported.push(stats.lost_bytes);
-        let times = reported.iter().filter(|lost| **lost == stats.lost_bytes).count();
-        stats.sessions_lost > 0 && stats.lost_bytes > 0 && times <= numbers::FILES
+        // `lost_bytes` would leave out the bytes that the mount has rescued.
+        reported.push(stats.failed_writebacks);
+        let times = reported.iter().filter(|failed| **failed == stats.failed_writebacks).count();
+        stats.sessions_lost > 0 && stats.failed_writebacks > 0 && times <= numbers::FILES
     }
 }
 

@@ -12,7 +12,7 @@ use mooseng_core::errno::Errno;
 use mooseng_core::limits::Limits;
 use mooseng_sim_support::calm_day::Machine;
 use mooseng_sim_support::files::calm;
-use mooseng_sim_world::cluster::full::connect;
+use mooseng_sim_world::cluster::mounts::connect;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::{Kernel, O_CREAT, O_RDWR, Process};
 use mooseng_sim_world::rng::Rng;

@@ -17,7 +17,7 @@ use mooseng_core::limits::Limits;
 use mooseng_sim_support::calm_day::{CalmDay, Machine};
 use mooseng_sim_support::files::calm;
 use mooseng_sim_support::strikes::masters_know_rules;
-use mooseng_sim_world::cluster::full::connect;
+use mooseng_sim_world::cluster::mounts::connect;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::{Fd, Kernel, O_CREAT, O_RDWR, O_WRONLY, Process};
 use mooseng_sim_world::rng::Rng;

@@ -4,7 +4,7 @@
 use super::{B, MASTER, Mount, SCENARIO, Stage, pause, run, two_near_mounts};
 use mooseng_sim_support::calm_day::CalmDay;
 use mooseng_sim_support::files::calm;
-use mooseng_sim_world::cluster::full::upgrade;
+use mooseng_sim_world::cluster::mounts::upgrade;
 use mooseng_sim_world::kernel::{Fault, O_DIRECT, O_WRONLY};
 use mooseng_sim_world::rng::Ratio;
 use mooseng_sim_world::scenario::Scenario;
