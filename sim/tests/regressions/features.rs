@@ -86,6 +86,8 @@ pub const ALL: &[Regression] = regressions! {
         Bug("TAKEOVER_PAUSES_BESIDE_RESCUE");
     a_snapshot_names_a_mount_that_expires_meanwhile in expiry_during_snapshot:
         Bug("EXPIRED_MOUNT_COUNTS_AS_FLUSHED");
+    a_resumed_session_obeys_a_new_quota in quota_during_outage:
+        Bug("RESUMED_SESSION_IGNORES_NEW_QUOTA");
     a_close_that_is_given_up_hides_no_error in given_up_files:
         Arranged;
     a_restored_volume_lacks_older_names_that_are_dated_later in volume_removed_in_the_past:

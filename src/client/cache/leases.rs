@@ -91,6 +91,12 @@ impl Lease {
         self.full.store(!has_space, Ordering::Relaxed);
     }
 
+    /// Stops early answers until the leader has said again whether there is room, and which quotas
+    /// apply.
+    pub fn forget_space(&self) {
+        self.has_space.store(false, Ordering::Relaxed);
+    }
+
     /// Whether the uncommitted bytes of a file must be stored although it has lost its last name
     /// (invariant X6).
     pub fn stores_removed(&self, file: &super::file::FileData) -> bool {

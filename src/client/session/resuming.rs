@@ -101,7 +101,12 @@ impl Session {
         tracing::info!(session = %id, "this mount's session had expired, and goes on without a loss");
         self.cache.shares.end();
         self.cache.lose_pins();
-        self.leases.current().allowances.end_all();
+        let lease = self.leases.current();
+        lease.allowances.end_all();
+        // The leader tells only live sessions of a new quota.
+        if guard!(RESUMED_SESSION_IGNORES_NEW_QUOTA, true) {
+            lease.forget_space();
+        }
 
         let mut state = self.state.lock();
         state.current = Current { id, ..state.current };

@@ -172,6 +172,7 @@ pub static SUBJECT: Subject = Subject {
         corner_cases::far_snapshot::SCENARIO,
         corner_cases::mounts::SLOW_FAILED_TAKEOVER,
         corner_cases::mounts::EXPIRY_DURING_SNAPSHOT,
+        corner_cases::mounts::QUOTA_DURING_OUTAGE,
         corner_cases::mounts::REFUSED_WRITER,
         corner_cases::mounts::TAKEOVER_BESIDE_RESCUE,
         corner_cases::upkeep::IMMOVABLE_CHUNKS,

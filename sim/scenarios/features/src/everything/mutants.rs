@@ -178,6 +178,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a takeover pauses the mount again and again for a minute, although an unsaved file prevents it";
     EXPIRED_MOUNT_COUNTS_AS_FLUSHED in [expiry_during_snapshot 4]:
         "a snapshot does not name a mount whose session has expired while the leader waited for it";
+    RESUMED_SESSION_IGNORES_NEW_QUOTA in [quota_during_outage 4]:
+        "a resumed session answers early before it has heard of a quota that was set during the outage";
     REFUSED_MOUNT_AWAITS_SESSION in [refused_writer 4]:
         "the writes of a mount that the masters refuse wait for a session until their deadline";
     FULL_QUEUE_SLOWS_TIERING in [full_tiering_queue 4]:

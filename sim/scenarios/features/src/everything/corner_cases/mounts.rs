@@ -17,6 +17,7 @@ use mooseng_sim_world::kernel::{O_CREAT, O_RDWR};
 use mooseng_sim_world::oracles::liveness::CONVERGED;
 use mooseng_sim_world::scenario::Scenario;
 use mooseng_sim_world::stats;
+use mooseng_wire::{Call as _, calls};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -46,6 +47,13 @@ pub const EXPIRY_DURING_SNAPSHOT: Scenario = Scenario {
     name: "expiry_during_snapshot",
     about: "the session of a silent mount expires while a snapshot waits for it",
     run: |seed| Box::pin(expiry_during_snapshot(seed)),
+    ..coincidences::SCENARIO
+};
+
+pub const QUOTA_DURING_OUTAGE: Scenario = Scenario {
+    name: "quota_during_outage",
+    about: "a mount resumes its session below a quota that was set while it was cut off",
+    run: |seed| Box::pin(quota_during_outage(seed)),
     ..coincidences::SCENARIO
 };
 
@@ -166,5 +174,46 @@ async fn expiry_during_snapshot(seed: u64) {
     if coincidences::take(&day, "late").await != ["c1"] {
         violation(Oracle::History, "a snapshot does not name a mount that has expired meanwhile");
     }
+    stats::count(ARRANGED);
+}
+
+/// O22: the new quota refuses calls, and takes back none that has succeeded.
+async fn quota_during_outage(seed: u64) {
+    const WRITTEN: u8 = 1;
+    const RECONNECTED: u8 = 2;
+    let day = CalmDay::new(seed).begin().await;
+    masters_know_rules(&day).await;
+
+    let program = day.program(1, |mut machine: Machine| async move {
+        let limits = Arc::make_mut(&mut machine.config.limits);
+        limits.dirty_age_max = Duration::from_secs(60);
+        limits.inodes_held_max = 100;
+        let mut mount = with_kernel(&machine).await;
+        let file = calm(mount.open("/file", O_RDWR | O_CREAT).await);
+        calm(mount.fsync(file).await);
+        sleep(Duration::from_secs(2)).await;
+        calm(mount.write(file, 0, &Bytes::from_static(b"unsaved")).await);
+        machine.steps.reach(WRITTEN);
+
+        machine.steps.wait_for(RECONNECTED).await;
+        calm(mount.fsync(file).await);
+        calm(mount.mkdir("/dir").await);
+        for number in 0..10 {
+            let _ = mount.mkdir(&format!("/dir/{number}")).await;
+        }
+        if let Err(lost) = mount.client.sync_all().await {
+            violation(Oracle::Quotas, format!("a resumed session has promised too much: {lost}"));
+        }
+    });
+    day.steps.wait_for(WRITTEN).await;
+    silence_client(&day.world);
+    sleep(day.world.limits().session_ttl * 3 / 2).await;
+    let quota = pb::QuotaRequest { inodes: Some(6), ..Default::default() };
+    day.cluster.ask(&day.world, Call::Quota(quota)).await.expect("a leader");
+
+    day.world.frames.deafen("c1", calls::Watch::METHOD, Duration::from_secs(6));
+    day.world.no_holes();
+    day.steps.reach(RECONNECTED);
+    program.ends(CONVERGED, "the mount does not resume its session").await;
     stats::count(ARRANGED);
 }
