@@ -59,3 +59,37 @@ impl Tickets {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::trust::Proof;
+    use mooseng_wire::{Identity, Role};
+    use std::time::Duration;
+
+    #[test]
+    fn a_key_ends_by_itself_unless_the_leader_names_it_again() {
+        let key = pb::TicketKey { epoch: 1, secret: vec![7; 32].into() };
+        let replica = pb::ReplicaId { chunk: 1, r#gen: 1, shard: 0, data_shards: 1 };
+        let proof = Proof { key: "holder".into(), role: pb::NodeRole::Client, root: None };
+        let ticket = key.issue(&proof.key, &replica, Right::Read);
+        let peer = Peer {
+            identity: Identity { cluster: None, role: Role::Client, node: 0, incarnation: 1 },
+            rules: 0,
+            address: String::new(),
+            proof: Some(proof),
+            is_own_user: false,
+            export: String::new(),
+            packs: false,
+        };
+        let tickets = Tickets::default();
+        let is_accepted = || tickets.check(&peer, &ticket, &replica, Right::Read).is_ok();
+
+        let ended = Limits { ticket_period: Duration::ZERO, ..Limits::production() };
+        tickets.learn(std::slice::from_ref(&key), &ended);
+        assert!(!is_accepted());
+
+        tickets.learn(&[key], &Limits::production());
+        assert!(is_accepted());
+    }
+}

@@ -81,7 +81,7 @@ pub fn confine_point(name: &'static str, machines: Vec<String>) {
     lock().state().points.confined.insert(name, machines);
 }
 
-/// Makes a third of the library's sizes small. Call after the world has begun, and before its
+/// Makes some of the library's sizes small, in some crates all. Call after the world has begun, and before its
 /// machines start.
 pub fn shrink_sizes() {
     lock().state().points.sizes = Some(BTreeMap::new());
@@ -120,7 +120,11 @@ impl State {
             return self.points.chosen.contains_key(name);
         };
         *sizes.entry(name).or_insert_with(|| {
-            let is_drawn = Rng::new(self.points.seed).fork(name).chance(1, 3);
+            // The sizes of one crate work together: a checkpoint falls inside an extent only if the
+            // pieces are small too.
+            let rng = Rng::new(self.points.seed);
+            let crate_name = path.split("::").next().unwrap_or_default();
+            let is_drawn = rng.fork(name).chance(1, 4) || rng.fork(crate_name).chance(1, 4);
             let is_small =
                 self.given.as_ref().map_or(is_drawn, |given| given.points.contains_key(name));
             self.recorded.points.extend(is_small.then(|| (name.to_owned(), Ratio::ALWAYS)));

@@ -47,7 +47,12 @@ impl Tenant {
                 _ => self.set_note().await?,
             }
         }
-        Ok(())
+
+        // A successor must report the losses of its predecessor.
+        if self.stage.features.has(Feature::Takeovers) && self.rng.chance(1, 2) {
+            self.upgrade().await;
+        }
+        if self.rng.chance(1, 2) { self.sync_open_files().await } else { Ok(()) }
     }
 
     /// The inodes and contents that the lost session has accepted completely, and that the mount

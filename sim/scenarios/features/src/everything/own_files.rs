@@ -91,6 +91,7 @@ impl Tenant {
         let at = *self.home.names.entry(path.clone()).or_insert(self.home.files.len());
         self.home.files.extend(known.is_none().then(|| Own { ino: file.ino, ..Own::default() }));
         self.home.files[at].open = Some(file);
+        self.home.files[at].is_owed_errors = self.is_committed(at).is_ok();
         match known {
             Some(_) if file.ino != ino => {
                 Err(Trouble::Wrong(ino, format!("{path} leads to inode {}", file.ino)))
@@ -310,9 +311,23 @@ impl Tenant {
         Ok(())
     }
 
-    /// O3: after fsync the log has what the tenant has written.
     async fn sync(&mut self) -> Step {
         let (at, file) = self.draw_file().await?;
+        self.sync_file(at, file).await
+    }
+
+    /// Syncs all open files. Each must be in the log afterwards, or report an error.
+    pub async fn sync_open_files(&mut self) -> Step {
+        let mut outcome = Ok(());
+        for at in self.open_ones() {
+            let file = self.home.files[at].open.expect("it is open");
+            outcome = outcome.and(self.sync_file(at, file).await);
+        }
+        outcome
+    }
+
+    /// O3: after fsync the log has what the tenant has written.
+    async fn sync_file(&mut self, at: usize, file: File) -> Step {
         self.calls(file.ino, "fsync".to_owned());
         self.mount.fsync(file).await?;
         self.home.files[at].is_unconfirmed = false;

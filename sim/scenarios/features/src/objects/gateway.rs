@@ -296,6 +296,8 @@ impl Gateway<'_> {
                 let other = if rng.chance(1, 2) { key } else { *rng.pick(&KEYS) };
                 let other = source.unwrap_or(other);
                 let Some((mut source, content)) = self.get(other, 20).await? else { return Ok(()) };
+                // A slow copy gives mounts time to change its source.
+                tokio::time::sleep(Duration::from_millis(*rng.pick(&[0, 100, 600]))).await;
                 bytes = content;
                 is_unique = false;
                 keeps_inode = other == key;
