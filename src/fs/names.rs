@@ -202,10 +202,7 @@ impl Filesystem {
             refuse_if(new.is_below(&moved), Errno::EINVAL)?;
             refuse_if(new.attr.is_some_and(|it| old.is_below(&it)), Errno::ENOTEMPTY)?;
             if new.attr.is_some_and(|it| it.inode == moved.inode) {
-                // Another rename between the two walks also gives both of them one inode.
-                let again = self.walk(from, false).await?.attr;
-                let is_gone = again.is_none_or(|it| it.inode != moved.inode);
-                return refuse_if(guard!(BOTH_RENAMES_SUCCEED, is_gone), Errno::ESTALE);
+                return self.confirm_links(moved.inode, [&new, &old]).await;
             }
             self.may_remove(&old.dir, &moved, is_dir).await?;
             match &new.attr {
@@ -218,5 +215,24 @@ impl Filesystem {
             self.client().rename(old.parent(), &old.name, new.parent(), &new.name, 0).await
         })
         .await
+    }
+
+    /// ESTALE unless both names lead to the inode, so that their rename has nothing to do.
+    ///
+    /// Two walks also find one inode if the same rename has happened between them, or since the
+    /// source was cached. So the leader is asked, and for the source last.
+    async fn confirm_links(&self, inode: u64, target_then_source: [&End; 2]) -> Result<(), Errno> {
+        for end in target_then_source {
+            let found = match guard!(CACHE_CONFIRMS_RENAME, true) {
+                true => self.client().lookup_now(end.parent(), &end.name).await,
+                false => self.client().lookup(end.parent(), &end.name).await,
+            };
+            let is_linked = match found {
+                Err(Errno::ENOENT) => false,
+                found => found?.inode == inode,
+            };
+            refuse_if(guard!(BOTH_RENAMES_SUCCEED, !is_linked), Errno::ESTALE)?;
+        }
+        Ok(())
     }
 }

@@ -72,6 +72,8 @@ pub const ALL: &[Regression] = regressions! {
         Bug("NEW_KEY_ON_NO_DISK");
     only_one_of_two_renames_succeeds in rival_renames:
         Bug("BOTH_RENAMES_SUCCEED");
+    a_cached_source_does_not_repeat_a_rename in rival_renames:
+        Bug("CACHE_CONFIRMS_RENAME");
     no_volume_is_made_inside_an_unfinished_clone in volume_in_clone:
         Bug("VOLUME_MADE_IN_UNFINISHED_CLONE");
     the_trash_gets_no_mark_while_the_logs_time_stands in trash_clock_behind:

@@ -132,21 +132,30 @@ fn calm_day(seed: u64) -> CalmDay {
     CalmDay::new(seed).clocks_off_ms(50)
 }
 
-/// O1: only one of the renames succeeds, also if it comes between the other one's two lookups.
+/// O1: only one of the renames succeeds, also if it comes between the other one's two lookups, or
+/// after that has cached the source.
 async fn rival_renames(seed: u64) {
-    let day = CalmDay::new(seed).shares(true).begin().await;
+    let day = CalmDay::new(seed).shares(seed % 2 == 1).begin().await;
     masters_know_rules(&day).await;
     let program = day.program(1, |machine: Machine| async move {
         let both = [machine.mount().await, machine.mount().await];
         let [one, other] = both.map(|client| Filesystem::over(client, Caller::new(0, 0)));
+        one.create_dir("/taken").await.expect("the name is free");
         for round in 0..200 {
-            let new = format!("/{round}");
-            one.create_dir("/old").await.expect("the name is free");
+            let old = format!("/old-{round}");
+            // A lookup in the source's own directory would show that the cache is out of date.
+            let new = format!("{}/{round}", if round % 2 == 0 { "/taken" } else { "" });
+            one.create_dir(&old).await.expect("the name is free");
+            if round % 3 == 0 {
+                one.sync_all().await.expect("no fault strikes");
+                _ = other.metadata(&old).await;
+            }
+
             let later = async {
                 sleep(Duration::from_millis(round % 10)).await;
-                other.rename("/old", &new).await
+                other.rename(&old, &new).await
             };
-            let results = tokio::join!(biased; one.rename("/old", &new), later);
+            let results = tokio::join!(biased; one.rename(&old, &new), later);
             if results.0.is_ok() == results.1.is_ok() {
                 violation(
                     Oracle::Linearizability,

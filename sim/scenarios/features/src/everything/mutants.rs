@@ -22,6 +22,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a write at an offset that was given up takes effect after a later call of its file";
     BOTH_RENAMES_SUCCEED in [rival_renames 4, drawn_calls 100]:
         "of two renames of one name through the library, both report success";
+    CACHE_CONFIRMS_RENAME in [rival_renames 4]:
+        "a rename through the library succeeds because the old name of a renamed file is still cached";
     DRAFT_BREAKS_HARD_LINK in [drawn_calls 100]:
         "a draft replaces one name of a file with hard links, so the other names keep the old bytes";
     NAMELESS_INODE_COUNTS_AS_SENT in [many_copies 2]:
