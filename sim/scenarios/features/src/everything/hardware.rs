@@ -1,6 +1,7 @@
 //! Chunkservers of very different sizes, and disks and machines that still work, but badly.
 
 use super::Stage;
+use super::administrator::upkeep;
 use super::features::Feature;
 use mooseng_core::pb::{self, admin_call::Call};
 use mooseng_core::seam;
@@ -160,7 +161,9 @@ impl Stage {
         .await;
         let class = mooseng_namespace::DEFAULT_CLASS.to_owned();
         self.insist(Call::SetClass(pb::SetClassRequest { path: "/".into(), class, base: 0 })).await;
-        // Another program takes most of each disk, so that few bytes fill the rest.
+        // Another program takes most of each disk, so that few bytes fill the rest. The largest disk
+        // then looks fullest, and rebalancing would move its replicas into the others' little room.
+        self.insist(upkeep(pb::upkeep_cmd::Kind::MoveBytesPerSecond(0))).await;
         for name in world.names(Role::Chunkserver) {
             let disks = world.disks(&name);
             let room = RESERVE_BYTES + size_of(world, &name) * SMALL_BYTES;

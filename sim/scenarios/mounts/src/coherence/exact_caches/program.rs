@@ -196,6 +196,14 @@ impl Program {
             stats::count("files purged before their mount could pin them");
             return self.close(fd).await;
         }
+        // A mount that cannot see system calls takes a repeated open for a new call if a permission
+        // check precedes it, because that looks like the end of a repeated stat.
+        if matches!((look, seen), (Look::Open(_), Err(Errno::ESTALE)))
+            && !mount.kernel.shows_calls.load(std::sync::atomic::Ordering::Relaxed)
+            && self.round.tree.lock().may_open_removed(path, sight)
+        {
+            return stats::count("repeated opens of a file that is removed meanwhile");
+        }
         let verdict =
             self.round.tree.lock().judge_path((path, matches!(look, Look::Open(_))), sight, seen);
         let node = self.enforce(&what, seen.err(), verdict).flatten();
