@@ -16,9 +16,10 @@ use mooseng_core::pb::{Attr, FileKind};
 use mooseng_core::seam::paths::{
     Entered, Listed, Listing, OpenFile, Purpose, SIMULATED, Stat, System, Target, below,
 };
-use mooseng_core::seam::{self, Mono};
+use mooseng_core::seam::{self, Mono, Mutex};
 use std::any::Any;
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -182,8 +183,22 @@ macro_rules! at {
     }};
 }
 
+/// The ctimes that commands see instead of the true ones, by the inode and its true ctime.
+static SHOWN_CTIMES: Mutex<BTreeMap<(u64, i64), i64>> = Mutex::new(BTreeMap::new());
+
+/// Lets commands see the old ctime of a changed inode, as on a filesystem that does not update it.
+pub fn hide_new_ctime(before: &Attr, after: &Attr) {
+    let shown = shown_ctime(before);
+    SHOWN_CTIMES.lock().insert((after.inode, after.ctime_ns), shown);
+}
+
+fn shown_ctime(attr: &Attr) -> i64 {
+    SHOWN_CTIMES.lock().get(&(attr.inode, attr.ctime_ns)).copied().unwrap_or(attr.ctime_ns)
+}
+
 fn stat(attr: Attr) -> Stat {
-    let Attr { inode: ino, uid, gid, size, atime_ns, mtime_ns, ctime_ns, .. } = attr;
+    let Attr { inode: ino, uid, gid, size, atime_ns, mtime_ns, .. } = attr;
+    let ctime_ns = shown_ctime(&attr);
     let kind = match attr.kind() {
         FileKind::Directory => libc::S_IFDIR,
         FileKind::Symlink => libc::S_IFLNK,

@@ -37,7 +37,7 @@ mod ranges;
 mod requests;
 mod walk;
 
-pub use commands::{BESIDE, prepare_commands};
+pub use commands::{BESIDE, hide_new_ctime, prepare_commands};
 pub use direct::Fault;
 pub use listing::DirEntry;
 pub use locks::{FileLock, LockCall};

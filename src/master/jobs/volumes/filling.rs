@@ -91,6 +91,12 @@ pub(super) async fn fill(session: &mut OwnSession<'_>, row: VolumeRow) -> Result
     }
 }
 
+/// Runs operations of a walk, which may stop before any of them.
+async fn carry_out(session: &mut OwnSession<'_>, ops: &[Op]) -> Result<Vec<pb::OpResult>, Stop> {
+    refuse_if(fault!("master: clone of a volume interrupted"), Errno::EAGAIN)?;
+    session.run(ops).await
+}
+
 impl Walk<'_, '_> {
     async fn record(&mut self, errno: i32) -> Result<(), Stop> {
         self.session.go_on()?;
@@ -394,7 +400,7 @@ impl Walk<'_, '_> {
     async fn flush(&mut self) -> Result<(), Stop> {
         refuse_if(space::vet_growth(self.session.shared).is_err(), Errno::ENOSPC)?;
         while !self.making.is_empty() {
-            let results = self.session.run(&self.making).await?;
+            let results = carry_out(self.session, &self.making).await?;
             let rest = |(op, result): (Op, pb::OpResult)| match op {
                 Op::Clone(op) if result.covered < op.len => {
                     let off = op.off + result.covered;
@@ -409,8 +415,7 @@ impl Walk<'_, '_> {
             };
             self.making = self.making.drain(..).zip(results).filter_map(rest).collect();
         }
-        refuse_if(fault!("master: clone of a volume interrupted"), Errno::EAGAIN)?;
-        self.session.run(&std::mem::take(&mut self.finishing)).await?;
+        carry_out(self.session, &std::mem::take(&mut self.finishing)).await?;
         self.filling.done = self.filling.done.max(self.steps);
         self.record(0).await
     }

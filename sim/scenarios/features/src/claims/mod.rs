@@ -280,7 +280,7 @@ async fn run(seed: u64) {
     rng.chance(1, 2).then(plan::shrink_sizes);
     rng.chance(1, 3).then(|| cluster.start_movers());
     rng.chance(1, 3)
-        .then(|| plan::choose_point("master: clone of a volume interrupted", Ratio::one_in(3)));
+        .then(|| plan::choose_point("master: clone of a volume interrupted", Ratio::one_in(4)));
     day.form().await;
     masters_know_rules(&day).await;
     seam::spawn(world.clone().supervise());

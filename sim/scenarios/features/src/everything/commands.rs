@@ -29,8 +29,9 @@ fn files(tree: &Tree, home: &str) -> Files {
 }
 
 fn is_same(one: Option<&(u64, Arc<Node>)>, other: Option<&(u64, Arc<Node>)>) -> bool {
-    let shown =
-        |(_, node): &(u64, Arc<Node>)| (node.is_dir, node.content.bytes(), node.xattrs.clone());
+    let shown = |(_, node): &(u64, Arc<Node>)| {
+        (node.is_dir, node.mode, node.content.bytes(), node.xattrs.clone())
+    };
     one.map(shown) == other.map(shown)
 }
 
@@ -73,7 +74,12 @@ fn compare(after: &Files, (before, right): (&Files, &Files), ended: &Ended) -> S
         if !(is_same(is, should) || has_failed && may_differ()) {
             let shown = |it: Option<&(u64, Arc<Node>)>| {
                 it.map(|(ino, node)| {
-                    format!("inode {ino}, {} bytes, {:?}", node.content.size(), node.xattrs.keys())
+                    let size = node.content.size();
+                    format!(
+                        "inode {ino}, {size} bytes, mode {:o}, {:?}",
+                        node.mode,
+                        node.xattrs.keys()
+                    )
                 })
             };
             let ino = is.or(should).map_or(0, |it| it.0);
@@ -314,14 +320,15 @@ impl Tenant {
         let ended = self.run_command(what, move || snapshots::undo(&path, &name, asked)).await?;
         let mut right = if deletes && !is_dry { Files::new() } else { before.clone() };
         right.extend(version.clone().into_iter().filter(|_| !is_dry));
-        // A directory that has been closed since the snapshot keeps its ACLs.
+        // A directory that has been closed since the snapshot keeps its mode and its ACLs.
         for (path, (_, present)) in &before {
             let is_closed = ended.closed.contains(&self.typed(&format!("{home}{path}")));
             let Some((_, node)) = right.get_mut(path).filter(|_| is_closed) else { continue };
             if node.xattrs.get(ACLS[0]) != present.xattrs.get(ACLS[0]) {
                 mooseng_core::mark!("undo leaves a narrower ACL");
             }
-            let xattrs = &mut Arc::make_mut(node).xattrs;
+            let Node { mode, xattrs, .. } = Arc::make_mut(node);
+            *mode = present.mode;
             for name in ACLS {
                 xattrs.remove(name);
                 xattrs.extend(present.xattrs.get(name).map(|acl| (name.to_owned(), acl.clone())));

@@ -32,6 +32,7 @@ mod neighbours;
 mod outages;
 mod own_files;
 mod own_snapshots;
+mod pins;
 mod replaced_disk;
 mod restore;
 mod restored_files;
@@ -469,7 +470,7 @@ async fn begin(day: &Day, features: Features) -> (Arc<Stage>, log::Log) {
     if rng.chance(1, 2) {
         plan::choose_point("copier: run is gone", Ratio::one_in(8));
         plan::choose_point("copier: run is unreadable", Ratio::one_in(50));
-        plan::choose_point("master: clone of a volume interrupted", Ratio::one_in(3));
+        plan::choose_point("master: clone of a volume interrupted", Ratio::one_in(4));
     }
     if features.has(Feature::Threads) {
         plan::choose_point("seam: work runs as a thread", Ratio::one_in(2));

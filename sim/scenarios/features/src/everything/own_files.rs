@@ -9,7 +9,7 @@ use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_sim_support::files::noise;
 use mooseng_sim_world::kernel::{O_CREAT, O_RDWR};
-use mooseng_sim_world::oracles::truth::{ACLS, Content, ROOT};
+use mooseng_sim_world::oracles::truth::{ACLS, Content, ROOT, acl_with_user};
 use mooseng_sim_world::stats;
 use std::ops::Range;
 
@@ -58,6 +58,7 @@ impl Tenant {
             98 | 99 => self.set_note().await,
             94..98 if has(Feature::Browsing) => self.browse().await,
             100 | 101 if has(Feature::Outages) => self.lose_session().await,
+            102 if self.rng.chance(1, 3) => self.check_pins().await,
             _ => self.write().await,
         }
     }
@@ -92,6 +93,11 @@ impl Tenant {
         self.home.files.extend(known.is_none().then(|| Own { ino: file.ino, ..Own::default() }));
         self.home.files[at].open = Some(file);
         self.home.files[at].is_owed_errors = self.is_committed(at).is_ok();
+        if known.is_none() && self.home.has_default_acls {
+            // The log must later have the ACL that the mount shows now.
+            let inherited = self.mount.xattr(&path, ACLS[0]).await?;
+            self.home.files[at].xattrs.extend(inherited.map(|acl| (ACLS[0].to_owned(), acl)));
+        }
         match known {
             Some(_) if file.ino != ino => {
                 Err(Trouble::Wrong(ino, format!("{path} leads to inode {}", file.ino)))
@@ -255,25 +261,26 @@ impl Tenant {
     }
 
     async fn set_acl(&mut self) -> Step {
-        let user = 1000 + self.rng.below(100) as u32;
-        let none = u32::MAX;
-        // The entries of the owner, one user, the group, the mask and all others, each with its
-        // permissions and its id.
-        let entries = [(1, 6, none), (2, 4, user), (4, 4, none), (16, 4, none), (32, 4, none)];
-        let words = entries.into_iter().flat_map(|(tag, given, id)| [tag | given << 16, id]);
-        self.set_xattr(
-            ACLS[0],
-            std::iter::once(2).chain(words).flat_map(u32::to_le_bytes).collect(),
-        )
-        .await
+        let mode = *self.rng.pick(&[0o644, 0o644, 0o750, 0o777]);
+        let acl = acl_with_user(mode, 1000 + self.rng.below(100) as u32);
+        if self.rng.chance(2, 3) {
+            return self.set_xattr(ACLS[0], acl).await;
+        }
+
+        self.home.has_default_acls = true;
+        self.set_xattr_of_dir(ACLS[1], acl).await
+    }
+
+    /// The steps with `clone`, `undo` and `diff` compare the attributes of directories.
+    async fn set_xattr_of_dir(&mut self, name: &str, value: Bytes) -> Step {
+        let dir = format!("{}{}", self.home.path, self.rng.pick(&["", "/d"]));
+        self.calls(0, format!("set {name} of {dir}"));
+        Ok(self.mount.set_xattr(&dir, name, &value).await?)
     }
 
     async fn set_xattr(&mut self, name: &str, value: Bytes) -> Step {
         if self.rng.chance(1, 3) {
-            // The steps with `clone`, `undo` and `diff` compare the attributes of directories.
-            let dir = format!("{}{}", self.home.path, self.rng.pick(&["", "/d"]));
-            self.calls(0, format!("set {name} of {dir}"));
-            return Ok(self.mount.set_xattr(&dir, name, &value).await?);
+            return self.set_xattr_of_dir(name, value).await;
         }
         let path = self.draw_path();
         let Some(at) = self.home.names.get(&path).copied() else { return Ok(()) };

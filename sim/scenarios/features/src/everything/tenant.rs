@@ -52,6 +52,8 @@ pub struct Home {
     /// The paths of its files, each with its place in `files`.
     pub names: BTreeMap<String, usize>,
     pub files: Vec<Own>,
+    /// One of its directories has had a default ACL, so new files may inherit one.
+    pub has_default_acls: bool,
     began_ns: u64,
     losses: Losses,
 }
@@ -161,15 +163,15 @@ impl Tenant {
 
     async fn run(mut self) {
         self.forget_home().await;
-        let mut failed_write_backs = 0;
+        let mut last = Losses::default();
         let pauses_ms = *self.rng.pick(&[[1, 10, 60, 150], [0, 0, 5, 60]]);
         for number in 0.. {
             // Each step has random numbers of its own, so that it stays the same when `minimise`
             // leaves out another.
             self.rng = self.stage.world.rng(&format!("{} step {number}", self.host));
             tokio::time::sleep(Duration::from_millis(*self.rng.pick(&pauses_ms))).await;
-            let failed = self.losses().write_backs;
-            let has_just_failed = std::mem::replace(&mut failed_write_backs, failed) < failed;
+            let before = std::mem::replace(&mut last, self.losses());
+            let has_just_failed = before.write_backs < last.write_backs;
             if has_just_failed {
                 self.record(Event::WriteBackFailed);
             }
@@ -187,6 +189,7 @@ impl Tenant {
                 true => self.close_and_compare().await,
                 false if self.context.skips() => continue,
                 false if self.home.path.is_empty() => self.begin_home(number).await,
+                false if before.resumed_sessions < last.resumed_sessions => self.check_pins().await,
                 false => self.step().await,
             };
             self.context.did(began_ns, &self.call, &format!("{done:?}"));

@@ -73,6 +73,9 @@ impl Visitor<'_> {
     /// Compares a file or directory that nothing changes with its model.
     pub async fn resting(&mut self, path: &str, ino: u64, node: &Node) -> Step {
         let wrong = |why: String| Err(Trouble::Wrong(ino, format!("{path} gives {why}")));
+        if node.target.is_empty() {
+            self.compare_attributes(path, ino, node).await?;
+        }
         if node.is_dir {
             let found = self.mount.list(path).await?;
             let right = Vec::from_iter(node.entries.keys().cloned());
@@ -90,8 +93,18 @@ impl Visitor<'_> {
                 wrong(format!("the target {found:?}"))
             };
         }
-        node.content.difference(&self.read(path).await?.1).map_or(Ok(()), wrong)?;
-        for name in [XATTR, ACLS[0]] {
+        node.content.difference(&self.read(path).await?.1).map_or(Ok(()), wrong)
+    }
+
+    async fn compare_attributes(&self, path: &str, ino: u64, node: &Node) -> Step {
+        let wrong = |why: String| Err(Trouble::Wrong(ino, format!("{path} gives {why}")));
+        let attr = self.mount.stat(path).await?;
+        let [found, right] = [(attr.mode, attr.owner()), (node.mode, node.owner)];
+        if found != right {
+            return wrong(format!("{found:?} as mode and owner, where {right:?} are right"));
+        }
+
+        for name in [XATTR, ACLS[0]].into_iter().chain(node.is_dir.then_some(ACLS[1])) {
             let found = self.mount.xattr(path, name).await?;
             let right = node.xattrs.get(name);
             if found.as_ref() != right {

@@ -1,5 +1,6 @@
 //! The users of either side. They have few names, so that their changes meet.
 
+use super::SOURCE;
 use crate::everything::XATTR;
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c;
@@ -8,7 +9,10 @@ use mooseng_core::pb::FileKind;
 use mooseng_import::UNFINISHED;
 use mooseng_sim_support::files::calm;
 use mooseng_sim_support::files::noise;
-use mooseng_sim_world::kernel::{Kernel, O_CREAT, O_RDONLY, O_TRUNC, O_WRONLY, Process};
+use mooseng_sim_world::kernel::{
+    Kernel, O_CREAT, O_RDONLY, O_TRUNC, O_WRONLY, Process, hide_new_ctime,
+};
+use mooseng_sim_world::oracles::truth::{ACLS, acl_with_user};
 use mooseng_sim_world::rng::Rng;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,6 +29,7 @@ pub struct State {
     pub mtime_ns: i64,
     pub mode: u32,
     pub xattr: Option<Bytes>,
+    pub acl: Option<Bytes>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +58,7 @@ impl User {
         tokio::time::sleep(Duration::from_millis(2)).await;
         let [path, other] = [(); 2].map(|()| format!("{}/{}", self.top, rng.pick(&PATHS)));
         let process = &self.process;
-        let (what, outcome) = match rng.below(12) {
+        let (what, outcome) = match rng.below(13) {
             0 => ("unlink".to_owned(), process.unlink(&path).await),
             1 => ("rmdir".to_owned(), process.rmdir(&path).await),
             2 => (format!("rename to {other}"), process.rename(&path, &other).await),
@@ -61,6 +66,7 @@ impl User {
             4 => ("chmod".to_owned(), process.chmod(&path, rng.range(0o700, 0o777) as u32).await),
             5 => ("setxattr".to_owned(), process.setxattr(&path, XATTR, &noise(rng, 4)).await),
             6 => ("patch".to_owned(), self.patch(&path, rng).await),
+            7 => ("setfacl".to_owned(), self.set_acl(&path, rng).await),
             _ => ("write".to_owned(), self.write(&path, rng).await),
         };
         calm(self.kernel.client().write_back_all().await);
@@ -83,6 +89,19 @@ impl User {
         calm(self.process.write(fd, &noise(rng, SIZES[0])).await);
         self.process.close(fd).await?;
         self.process.utimens(path, Some(before.mtime_ns)).await
+    }
+
+    /// Sets an ACL that keeps the mode. In the source the ctime stays too, as in MooseFS.
+    async fn set_acl(&mut self, path: &str, rng: &mut Rng) -> Result<(), Errno> {
+        let before = self.process.stat(path).await?;
+        let acl = acl_with_user(before.mode, rng.range(1000, 1003) as u32);
+        self.process.setxattr(path, ACLS[0], &acl).await?;
+
+        calm(self.kernel.client().write_back_all().await);
+        if self.top == SOURCE {
+            hide_new_ctime(&before, &self.process.stat(path).await?);
+        }
+        Ok(())
     }
 
     /// Reads all files, when they are durable.
@@ -113,6 +132,7 @@ impl User {
             mtime_ns: attr.mtime_ns,
             mode: attr.mode,
             xattr: self.process.getxattr(path, XATTR).await.ok(),
+            acl: self.process.getxattr(path, ACLS[0]).await.ok(),
         };
         Ok(File { ino: attr.inode, state })
     }

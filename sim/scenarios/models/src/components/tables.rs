@@ -6,6 +6,7 @@
 //! | the file's rows, metadata and state hash belong to the same checkpoint | the model; the hash of the rows |
 //! | after recovery the tables take more changes, checkpoints and power losses | the model |
 //! | a snapshot that begins while another one is being installed changes nothing | the model, after a crash |
+//! | a checkpoint that a snapshot has overtaken changes nothing | the model, after a crash |
 //! | if the disk fails, rots or misdirects writes, a step fails or has the right result | injected faults |
 //! | if another program fills the disk, at any call, the checkpoint only comes later; readers continue | the model |
 //! | a long read of old rows returns these rows to its end, also if a checkpoint meets a full disk | the model |
@@ -68,6 +69,8 @@ pub enum Step {
     Checkpoint,
     /// Installs a snapshot with the current rows.
     Install,
+    /// Begins a checkpoint, installs a snapshot with one more row, and then writes the checkpoint.
+    OvertakeCheckpoint,
     /// Closes the tables without a checkpoint and opens them again.
     Reopen,
 }
@@ -80,6 +83,7 @@ fn program(rng: &mut Rng, steps: usize) -> Vec<Step> {
         22 => Step::Put(rng.below(3), rng.index(90), 3000 + rng.index(9000)),
         23..36 => Step::Delete(rng.below(3), rng.index(90)),
         36 | 37 => Step::Checkpoint,
+        38 if rng.chance(1, 2) => Step::OvertakeCheckpoint,
         38 => Step::Install,
         _ => Step::Reopen,
     };
@@ -167,6 +171,14 @@ impl ModelledTables {
                 drop(self.db.begin_install());
                 drop(self.db.finish_install(install.write(meta)?.publish()?));
                 self.acknowledge();
+            }
+            Step::OvertakeCheckpoint => {
+                let begun = self.db.begin_checkpoint(meta(index), false);
+                self.step(&Step::Put(0, 0, 20), index)?;
+                self.step(&Step::Install, index)?;
+                if let Some(mut overtaken) = begun {
+                    drop(self.db.finish_checkpoint(overtaken.write()?));
+                }
             }
             Step::Reopen => {
                 self.db = Db::memory();

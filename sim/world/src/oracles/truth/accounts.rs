@@ -1,7 +1,7 @@
 //! O22: what each volume uses, and what its quota allows (docs/guide/quotas.md).
 
 use super::Moment;
-use super::files::ACLS;
+use super::rights::ACLS;
 use crate::failure::{Oracle, violation};
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, op::Op};

@@ -1,6 +1,6 @@
 //! What each successful operation of a session does to the files.
 
-use super::{Content, Model, Node};
+use super::{ACLS, Content, Model, Node};
 use crate::trace;
 use bytes::Bytes;
 use mooseng_core::pb::{self, extent::Source, op::Op};
@@ -8,8 +8,6 @@ use std::sync::Arc;
 
 /// The flag of renameat2(2).
 pub(super) const EXCHANGE: u32 = 2;
-/// The extended attributes of an access ACL and a default ACL.
-pub const ACLS: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
 
 pub(super) fn text(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
@@ -33,7 +31,7 @@ impl Model {
             Op::Rmdir(op) => self.remove_name(op.parent, &op.name, None),
             Op::Rename(op) => self.rename(session, op)?,
             Op::Setattr(op) if op.size.is_none() && (op.class.is_none() || op.mode.is_some()) => {
-                // The model has no modes and times, but `diff` may report the inode from now on.
+                // The model has no times, but `diff` may report the inode from now on.
                 self.now.tree.change(op.inode);
                 op.mode.inspect(|mode| self.chmod_acl(op.inode, *mode));
                 (op.inode, "sets its mode, owner or times".to_owned())
@@ -93,6 +91,7 @@ impl Model {
                 ..Node::default()
             }),
         );
+        self.inherit_acls(op);
         self.now.pins.extend(op.pin.then_some((session, op.inode)));
         self.now.accounts.donors.extend(op.donor.then_some(op.inode));
         let name =
@@ -210,17 +209,6 @@ impl Model {
         let source = tree.node(op.source).content.clone();
         self.now.tree.change(op.inode).content.copy(&source, from.clone(), op.off);
         format!("clones {from:?} of {} in snapshot {} to {to:?}", op.source, op.snapshot)
-    }
-
-    /// The entries of an ACL for the owner, the mask and all others follow the mode.
-    fn chmod_acl(&mut self, ino: u64, mode: u32) {
-        let Some(acl) = self.now.tree.node(ino).xattrs.get(ACLS[0]) else { return };
-        let mut acl = acl.to_vec();
-        for entry in acl[4..].chunks_mut(8) {
-            let shift = [(1, 6), (16, 3), (32, 0)].into_iter().find(|(tag, _)| *tag == entry[0]);
-            entry[2] = shift.map_or(entry[2], |(_, shift)| (mode >> shift & 7) as u8);
-        }
-        self.set_xattr(ino, ACLS[0].to_owned(), Some(acl.into()));
     }
 
     pub(super) fn set_xattr(&mut self, ino: u64, name: String, value: Option<Bytes>) -> String {

@@ -10,8 +10,8 @@
 //! The model itself checks sizes, the accounts of volumes (O22), and that nothing leaves the trash
 //! or the snapshots early. Programs compare what they write and read with it.
 //!
-//! Not checked: whether an operation should have failed, except for quotas (O1); modes, owners and
-//! times; default ACLs.
+//! Not checked: whether an operation should have failed, except for quotas (O1); times. Modes and
+//! owners are taken from the masters' answers.
 
 mod accounts;
 mod content;
@@ -21,14 +21,15 @@ mod files;
 mod history;
 pub mod objects;
 mod owners;
+mod rights;
 mod tree;
 mod volumes;
 
 pub use content::Content;
 pub use feed::{Place, ROOMY};
-pub use files::ACLS;
 pub use history::{Removed, Snapshot, may_lack_room};
 pub use owners::OWNERS_REFUSED;
+pub use rights::{ACLS, acl_with_user};
 pub use tree::{Node, ROOT, Tree};
 pub use volumes::{CLONED, REMOVED, RETURNED};
 
@@ -157,7 +158,8 @@ impl Truth {
     pub fn new(trash_time: Duration) -> Truth {
         let mut model = Model::default();
         model.now.history.trash_time = trash_time;
-        model.now.tree.nodes.insert(ROOT, Arc::new(Node { is_dir: true, ..Node::default() }));
+        let root = Node { is_dir: true, mode: 0o755, ..Node::default() };
+        model.now.tree.nodes.insert(ROOT, Arc::new(root));
         Truth(Arc::new(Mutex::new(model)))
     }
 
@@ -283,6 +285,11 @@ impl Model {
     pub fn live_sessions(&self) -> impl Iterator<Item = (u64, &str)> {
         let live = self.now.sessions.iter().filter(|(_, session)| !session.has_ended);
         live.map(|(id, session)| (*id, session.host.as_str()))
+    }
+
+    /// Whether the masters keep this inode for the session, also if it loses its names.
+    pub fn is_pinned(&self, session: u64, ino: u64) -> bool {
+        self.now.pins.contains(&(session, ino))
     }
 
     /// Whether a commit of this inode has ever failed with this error.
@@ -483,9 +490,7 @@ impl Model {
         self.record_events(session, kind, done.as_ref().map(|(ino, _)| *ino));
         tree.inspect(|before| self.feed(session, (op, kind), before));
         let Some((ino, what)) = done else { return };
-        if let (pb::op::Op::Create(_) | pb::op::Op::Setattr(_), Some(attr)) = (kind, result.attr) {
-            self.now.tree.change(ino).owner = attr.owner();
-        }
+        self.follow_rights(ino, result);
         self.now.vet_owners_growth(&owned, op);
         self.record(ino, session, &what);
         self.objects.follow(&self.now.tree);

@@ -22,6 +22,8 @@ pub struct Node {
     pub volume: u64,
     /// As the masters have answered its creation and each chown.
     pub owner: mooseng_core::pb::Owner,
+    /// Its permission bits, as the masters have last answered.
+    pub mode: u32,
     /// How many names it has.
     pub names: u32,
     pub content: Content,

@@ -1,7 +1,7 @@
 //! O23 for whole volumes: a clone is ready only when it equals its snapshot, or the volume that
 //! it brings back from the trash. The leader removes only what it was told to.
 
-use super::{Model, ROOT, Tree};
+use super::{Model, Node, ROOT, Tree};
 use crate::sequences::{self, Event, Object};
 use crate::{stats, trace};
 use mooseng_core::pb::{self, VolumeStage, op::Op};
@@ -20,6 +20,12 @@ pub struct Removed {
     tree: Arc<Tree>,
     /// When the first master applied that, simulated nanoseconds.
     began_ns: u64,
+}
+
+/// Whether an inode has all that a clone takes from its source, except for the number of names.
+fn is_copy(copy: &Node, source: &Node) -> bool {
+    let state = |it: &Node| (it.is_dir, it.mode, it.owner, it.target.clone(), it.plain_xattrs());
+    state(copy) == state(source) && copy.content.bytes() == source.content.bytes()
 }
 
 impl Model {
@@ -90,9 +96,8 @@ impl Model {
             self.wrong(volume, &format!("a clone has {found:?}, and its source {right:?}"));
         }
         for ((path, ino), (_, old)) in found.iter().zip(&right) {
-            let [found, right] = [self.now.tree.node(*ino), past.node(*old)]
-                .map(|it| (it.is_dir, it.names, it.plain_xattrs(), it.content.bytes()));
-            if found != right {
+            let [found, right] = [self.now.tree.node(*ino), past.node(*old)];
+            if found.names != right.names || !is_copy(found, right) {
                 self.wrong(
                     *ino,
                     &format!("{path} of a clone differs from its source, inode {old}"),
@@ -129,9 +134,8 @@ impl Model {
             return stats::count(RETURNED);
         }
         for (path, ino) in now.tree.paths(volume) {
-            let state = |it: &super::tree::Node| (it.is_dir, it.plain_xattrs(), it.content.bytes());
-            let old = past.find(source, &path).map(|old| state(past.node(old)));
-            if old != Some(state(now.tree.node(ino))) {
+            let old = past.find(source, &path).map(|old| past.node(old));
+            if !old.is_some_and(|old| is_copy(now.tree.node(ino), old)) {
                 self.wrong(ino, &format!("{path} has come back from the trash as it never was"));
             }
         }

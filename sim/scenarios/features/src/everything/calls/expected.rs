@@ -1,7 +1,10 @@
 //! What POSIX demands of calls in one directory. `None` stands for a refusal. Which errno that has is
 //! not checked here: the property tests compare it with Linux.
 
+use crate::everything::XATTR;
+use mooseng_sim_world::oracles::truth::ACLS;
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 
 pub const READ: u32 = 4;
 pub const WRITE: u32 = 2;
@@ -23,6 +26,8 @@ pub struct Node {
     /// Each user has a group of its own, with the same number.
     pub owner: u32,
     pub xattr: Option<Vec<u8>>,
+    /// It has an access ACL, which gives the users of the calls no other rights than its mode.
+    pub has_acl: bool,
     /// Seconds, from a call that has set the time until the content changes.
     pub mtime: Option<u64>,
 }
@@ -40,6 +45,8 @@ pub struct Expected {
     pub nodes: Vec<Node>,
     /// The user of the present call.
     pub user: u32,
+    /// Each directory has a default ACL that withholds no permission.
+    pub has_default_acls: bool,
 }
 
 pub fn need(holds: bool) -> Option<()> {
@@ -50,8 +57,16 @@ impl Expected {
     pub fn new() -> Expected {
         let body = Body::Dir(BTreeMap::new());
         Expected {
-            nodes: vec![Node { body, mode: 0o777, owner: 0, xattr: None, mtime: None }],
+            nodes: vec![Node {
+                body,
+                mode: 0o777,
+                owner: 0,
+                xattr: None,
+                has_acl: false,
+                mtime: None,
+            }],
             user: 0,
+            has_default_acls: false,
         }
     }
 
@@ -134,6 +149,14 @@ impl Expected {
         Some(&mut self.nodes[node].xattr)
     }
 
+    /// The sorted names of a node's extended attributes.
+    pub fn xattr_names(&self, node: usize) -> Vec<OsString> {
+        let has_default = self.has_default_acls && self.entries(node).is_some();
+        let Node { has_acl, xattr, .. } = &self.nodes[node];
+        let all = [(*has_acl, ACLS[0]), (has_default, ACLS[1]), (xattr.is_some(), XATTR)];
+        all.into_iter().filter_map(|(has, name)| has.then(|| name.into())).collect()
+    }
+
     fn may_set(&self, place: &Place) -> Option<()> {
         let is_guarded = self.nodes[place.dir].mode & STICKY != 0 && !self.owns(place.dir);
         self.may(place.dir, WRITE)?;
@@ -152,7 +175,8 @@ impl Expected {
     pub fn make(&mut self, path: &str, follows: bool, body: Body, mode: u32) -> Option<usize> {
         let node = self.nodes.len();
         self.set(self.place(path, follows).filter(|it| it.node.is_none())?, Some(node))?;
-        self.nodes.push(Node { body, mode, owner: self.user, xattr: None, mtime: None });
+        let has_acl = self.has_default_acls && !matches!(body, Body::Link(_));
+        self.nodes.push(Node { body, mode, owner: self.user, xattr: None, has_acl, mtime: None });
         Some(node)
     }
 

@@ -13,7 +13,7 @@ use mooseng_client::Client;
 use mooseng_core::errno::Errno;
 use mooseng_sim_support::files::noise;
 use mooseng_sim_world::failure::Oracle;
-use mooseng_sim_world::oracles::truth::{ROOT, Truth};
+use mooseng_sim_world::oracles::truth::{ACLS, ROOT, Truth, acl_with_user};
 use mooseng_sim_world::rng::Rng;
 use std::fmt::Debug;
 use std::fs::Permissions;
@@ -30,6 +30,8 @@ const LENGTHS: [u64; 6] = [0, 1, 300, 4_096, 9_000, 70_000];
 /// A call is made once for each number, after that time.
 const DELAYS_MS: [&[u64]; 5] = [&[0], &[0], &[0, 0], &[0, 2], &[0, 1, 4, 8]];
 const USERS: [u32; 4] = [0, 1, 1, 2];
+/// The user whom ACLs name, and who makes no call.
+const STRANGER: u32 = 9;
 /// The errors that follow from a call's arguments. All others need a fault.
 const REFUSALS: [Errno; 11] = [
     Errno::EACCES,
@@ -117,6 +119,11 @@ impl Generator for Library {
         let mut model = Expected::new();
         model.nodes[0].mode = *rng.pick(&[0o777, 0o1777]);
         files.set_permissions(&top, Permissions::from_mode(model.nodes[0].mode)).await?;
+        if process.stage.features.has(Feature::Acls) {
+            files.set_xattr(&top, ACLS[1], &acl_with_user(0o777, STRANGER)).await?;
+            model.has_default_acls = true;
+        }
+
         let truth = process.stage.truth.clone();
         Ok(Library { truth, client, files, top, model, open: None, is_closed: false })
     }
@@ -209,6 +216,10 @@ impl Generator for Library {
                 let right = || model.xattr(one).map(|it| *it = Some(value.to_vec()));
                 at_once(delays, || files.set_xattr(path, XATTR, &value), right).await
             }
+            FilesystemRemoveXattr if model.has_default_acls && rng.chance(2, 3) => {
+                let right = model.own(one).map(|it| it.has_acl = false);
+                judge(files.remove_xattr(path, ACLS[0]).await, right)
+            }
             FilesystemRemoveXattr => {
                 at_once(
                     delays,
@@ -225,9 +236,11 @@ impl Generator for Library {
                 )
             }
             FilesystemXattrNames => {
-                let names =
-                    |it: usize| Vec::from_iter(model.nodes[it].xattr.iter().map(|_| XATTR.into()));
-                judge(files.xattr_names(path).await, model.find(one, true).map(names))
+                let found = files.xattr_names(path).await.map(|mut names| {
+                    names.sort();
+                    names
+                });
+                judge(found, model.find(one, true).map(|it| model.xattr_names(it)))
             }
             FilesystemMetadata => {
                 vet_metadata(model, files.metadata(path).await, model.find(one, true))
@@ -357,9 +370,11 @@ impl Library {
         };
         let mut all = join_all([1, 2].map(create)).await;
         all.sort_by_key(|(_, found)| found.is_err());
+        // A default ACL replaces the umask.
+        let mode = if self.model.has_default_acls { 0o666 } else { 0o600 };
         all.into_iter().try_for_each(|(user, found)| {
             self.model.user = user;
-            let node = self.model.open(name, WRITE, Some(0o600));
+            let node = self.model.open(name, WRITE, Some(mode));
             judge(found, node.map(|node| self.model.change(node).clear()))
         })
     }
@@ -492,9 +507,16 @@ impl Library {
                     path,
                     digest(&found.content.bytes()),
                     found.owner.uid,
+                    found.xattrs.contains_key(ACLS[0]),
                     found.xattrs.get(XATTR).map(|it| digest(it)),
                 ),
-                (path, digest(bytes), right.owner, right.xattr.as_deref().map(digest)),
+                (
+                    path,
+                    digest(bytes),
+                    right.owner,
+                    right.has_acl,
+                    right.xattr.as_deref().map(digest),
+                ),
             )?;
         }
         Ok(())

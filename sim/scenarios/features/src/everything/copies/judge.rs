@@ -218,14 +218,13 @@ fn vet_attributes(tree: &Tree, entry: &Entry) -> Result<(), Fault> {
         false => {
             (inode.nlink, inode.uid, inode.gid) == (node.names, node.owner.uid, node.owner.gid)
                 && inode.target == node.target
-                && has(ACLS[0])
         }
     };
-    if is_right && has(XATTR) {
+    if is_right && inode.mode & 0o7777 == node.mode && has(XATTR) && ACLS.into_iter().all(has) {
         return Ok(());
     }
     Err(Fault::Wrong(format!(
         "{entry:?} differs from {:?}",
-        (node.names, node.owner, &node.xattrs)
+        (node.names, node.mode, node.owner, &node.xattrs)
     )))
 }
