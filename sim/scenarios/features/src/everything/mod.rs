@@ -537,10 +537,9 @@ async fn stop_tenants(stage: &Stage, users: &Users) {
     let have_stopped = || {
         let stopped =
             &(&*stage.stopped.lock() | &*users.stopped.lock()) | &*stage.claims.stopped.lock();
-        tenants
-            .iter()
-            .find(|name| !stopped.contains(*name))
-            .map_or(Ok(()), |name| Err(format!("{name} is not served")))
+        // Tenants wait for each other before they compare their caches, so all are named.
+        let running = Vec::from_iter(tenants.iter().filter(|name| !stopped.contains(*name)));
+        if running.is_empty() { Ok(()) } else { Err(format!("{running:?} are not served")) }
     };
 
     // A mount waits for as long as a quota has no room for its rescued files.

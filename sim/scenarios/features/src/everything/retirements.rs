@@ -47,7 +47,7 @@ impl Stage {
     }
 
     /// Only one master at a time may lack its log. If the run's faults may wipe one, this waits until
-    /// they have ended and the group is whole.
+    /// they have ended, the group is whole, and each credential lists the new master.
     async fn await_budget(&self) {
         let wipes = |it: &DamageKind| matches!(it, DamageKind::LoseMaster | DamageKind::BareMaster);
         if !self.world.options.damage.kinds.iter().any(wipes) {
@@ -58,6 +58,10 @@ impl Stage {
             sleep(PAUSE).await;
         }
         self.masters_become_whole().await;
+
+        // A process that misses two replacements rightly trusts no master any more.
+        let limits = self.world.limits();
+        sleep(limits.vouch_period + limits.connect_deadline * 4).await;
     }
 
     /// O7: each master's machine becomes a member, and gets its vote.
