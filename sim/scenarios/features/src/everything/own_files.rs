@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_sim_support::files::noise;
-use mooseng_sim_world::kernel::{O_CREAT, O_RDWR};
+use mooseng_sim_world::kernel::{O_APPEND, O_CREAT, O_RDWR, O_WRONLY};
 use mooseng_sim_world::oracles::truth::{ACLS, Content, ROOT, acl_with_user};
 use mooseng_sim_world::stats;
 use std::ops::Range;
@@ -59,6 +59,7 @@ impl Tenant {
             94..98 if has(Feature::Browsing) => self.browse().await,
             100 | 101 if has(Feature::Outages) => self.lose_session().await,
             102 if self.rng.chance(1, 3) => self.check_pins().await,
+            103..106 if has(Feature::Appends) => self.append().await,
             _ => self.write().await,
         }
     }
@@ -141,6 +142,33 @@ impl Tenant {
         self.mount.write(file, range.start, &bytes).await?;
         self.changed(at).put(range.start, bytes);
         Ok(())
+    }
+
+    /// Appends through a second descriptor, so that all other steps meet bytes without an offset.
+    async fn append(&mut self) -> Step {
+        let path = self.draw_path();
+        let (at, file) = self.open(path.clone()).await?;
+        let size = self.home.files[at].content.size();
+        let len = *self.rng.pick(&[20, 300, 9_000, 70_000]);
+        // The close of any descriptor would release a lock of the process.
+        if size + len > FILE_BYTES_MAX || self.home.files[at].lock.is_some() {
+            return Ok(());
+        }
+
+        let access = *self.rng.pick(&[O_WRONLY, O_RDWR]);
+        let bytes = noise(&mut self.rng, len);
+        self.changes(at, format!("append {len} bytes at {size}"));
+        let appending = self.mount.open(&path, access | O_CREAT | O_APPEND).await?;
+        let written = self.mount.write(appending, size, &bytes).await;
+        if written.is_ok() && appending.ino == file.ino {
+            self.changed(at).put(size, bytes);
+        }
+
+        written.and(self.mount.close(appending).await)?;
+        match appending.ino == file.ino {
+            true => Ok(()),
+            false => Err(Trouble::Wrong(file.ino, format!("{path} leads to {}", appending.ino))),
+        }
     }
 
     /// Writes more scattered pieces into a file than one commit, one rewrite or one move of the

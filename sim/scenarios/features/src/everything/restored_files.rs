@@ -5,8 +5,8 @@ use super::mount::{File, Mount};
 use super::visits::{Step, Trouble};
 use mooseng_core::errno::Errno;
 use mooseng_sim_support::files::noise;
-use mooseng_sim_world::kernel::O_RDWR;
-use mooseng_sim_world::oracles::truth::{Content, ROOT, Truth};
+use mooseng_sim_world::kernel::{O_APPEND, O_CREAT, O_RDWR};
+use mooseng_sim_world::oracles::truth::{ACLS, Content, ROOT, Truth, acl_with_user};
 use mooseng_sim_world::rng::Rng;
 use mooseng_sim_world::stats;
 
@@ -22,8 +22,13 @@ pub async fn change(mount: &mut Mount, truth: &Truth, mut rng: Rng) -> Step {
 
     for (path, ino) in files.into_iter().take(FILES_MAX) {
         let mut content = truth.model().now.tree.node(ino).content.clone();
-        let file = mount.open(&path, O_RDWR).await?;
-        let changed = change_one(mount, file, &mut content, &mut rng).await;
+        let appends = rng.chance(1, 5);
+        let file =
+            mount.open(&path, if appends { O_RDWR | O_CREAT | O_APPEND } else { O_RDWR }).await?;
+        let changed = match appends {
+            true => append(mount, file, &mut content, &mut rng).await,
+            false => change_one(mount, file, &mut content, &mut rng).await,
+        };
         let closed = mount.close(file).await;
 
         match changed.and(closed) {
@@ -36,8 +41,36 @@ pub async fn change(mount: &mut Mount, truth: &Truth, mut rng: Rng) -> Step {
             return Err(Trouble::Wrong(ino, format!("a change of {path} leaves {why}")));
         }
         stats::count("restored files changed");
+
+        match change_metadata(mount, &path, &mut rng).await {
+            Err(Errno::EDQUOT) => {}
+            outcome => outcome?,
+        }
     }
-    Ok(())
+    Ok(mount.client.sync_all().await.map_err(|lost| lost.errno)?)
+}
+
+/// May change a file's name or its ACL, which the following audit compares with the log.
+async fn change_metadata(mount: &Mount, path: &str, rng: &mut Rng) -> Result<(), Errno> {
+    match rng.below(6) {
+        0 => mount.rename(path, &format!("{path}-renamed")).await,
+        1 => mount.link(path, &format!("{path}-linked")).await,
+        2 => mount.set_xattr(path, ACLS[0], &acl_with_user(0o640, 1000)).await,
+        _ => Ok(()),
+    }
+}
+
+async fn append(
+    mount: &Mount,
+    file: File,
+    content: &mut Content,
+    rng: &mut Rng,
+) -> Result<(), Errno> {
+    let len = *rng.pick(&[100, 9_000]);
+    let bytes = noise(rng, len);
+    mount.write(file, 0, &bytes).await?;
+    content.put(content.size(), bytes);
+    mount.fsync(file).await
 }
 
 /// Makes a drawn change of the file and of its `content`, and syncs it.

@@ -175,8 +175,10 @@ impl Tenant {
             if has_just_failed {
                 self.record(Event::WriteBackFailed);
             }
-            // The successor must report the errors that its predecessor still owes.
-            let in_ten = if has_just_failed { 7 } else { 1 };
+            // The successor must report the errors that its predecessor still owes, and go on in a
+            // resumed session.
+            let has_just_resumed = before.resumed_sessions < last.resumed_sessions;
+            let in_ten = if has_just_failed || has_just_resumed { 7 } else { 1 };
             if self.stage.features.has(Feature::Takeovers)
                 && self.rng.fork("takeover").chance(in_ten, 10)
             {
@@ -189,7 +191,7 @@ impl Tenant {
                 true => self.close_and_compare().await,
                 false if self.context.skips() => continue,
                 false if self.home.path.is_empty() => self.begin_home(number).await,
-                false if before.resumed_sessions < last.resumed_sessions => self.check_pins().await,
+                false if has_just_resumed => self.check_pins().await,
                 false => self.step().await,
             };
             self.context.did(began_ns, &self.call, &format!("{done:?}"));
