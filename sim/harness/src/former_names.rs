@@ -35,6 +35,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("master_tight", "master_nearly_full"),
     ("model_chaos", "client_model_chaos"),
     ("moved_away", "drain_under_reader"),
+    ("mover_chaos", "everything"),
     ("moving", "address_changes"),
     ("next_session", "write_after_sleep"),
     ("no_majority", "sessions_without_majority"),

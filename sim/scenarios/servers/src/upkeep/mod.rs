@@ -9,7 +9,6 @@ mod converted;
 mod delayed_freeing;
 mod history_gives_way;
 mod load;
-mod mover_chaos;
 mod mover_thrift;
 mod mutants;
 mod owner_quotas;
@@ -42,7 +41,6 @@ pub static SUBJECT: Subject = Subject {
         rebalanced::SCENARIO,
         compacted::SCENARIO,
         converted::SCENARIO,
-        mover_chaos::SCENARIO,
         mover_thrift::SCENARIO,
         calendar::SCENARIO,
         clock_jump::SCENARIO,

@@ -2,7 +2,7 @@
 //!
 //! Checked (O6, O18): it moves the bytes that should move, once, in jobs of about a chunk and
 //! within the limit of speed, and no others; `status` says what waits; it leaves no session behind.
-//! Not checked: faults (`mover_chaos`, `everything`).
+//! Not checked: faults (`everything`).
 
 use super::load::{PATIENCE, with_mount};
 use super::{insist, set, status};

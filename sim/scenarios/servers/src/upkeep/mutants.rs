@@ -36,7 +36,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "replicas move at full speed under any limit";
     BALANCE_CROWDS_RACK in [rebalanced 4]:
         "a replica moves into the rack of the other one";
-    MOVE_FORGETS_OFFSET in [converted 2, mover_chaos 40]:
+    MOVE_FORGETS_OFFSET in [converted 2]:
         "each reference of a run is pointed at the run's first bytes";
     MOVE_BEFORE_COPIES in [compacted 3]:
         "references move to a chunk that has no copy in the other region yet";

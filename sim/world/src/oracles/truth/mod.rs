@@ -203,7 +203,7 @@ impl Applies for Truth {
         if applied.index.0 > model.index {
             model.apply(applied.index.0, (command, outcomes), applied.tables);
             // Later commands may hide the damage, for example by removing the file.
-            if applied.index.0 % CHECKED_EVERY == 0
+            if applied.index.0.is_multiple_of(CHECKED_EVERY)
                 && let Err(broken) = mooseng_namespace::check(applied.tables)
             {
                 let text = format!("at index {}: {broken}", applied.index);

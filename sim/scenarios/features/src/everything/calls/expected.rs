@@ -154,7 +154,7 @@ impl Expected {
         let has_default = self.has_default_acls && self.entries(node).is_some();
         let Node { has_acl, xattr, .. } = &self.nodes[node];
         let all = [(*has_acl, ACLS[0]), (has_default, ACLS[1]), (xattr.is_some(), XATTR)];
-        all.into_iter().filter_map(|(has, name)| has.then(|| name.into())).collect()
+        all.into_iter().filter(|(has, _)| *has).map(|(_, name)| name.into()).collect()
     }
 
     fn may_set(&self, place: &Place) -> Option<()> {
