@@ -192,21 +192,20 @@ fn is_founded(core: &Core) -> Result<bool, ProposeError> {
 
 /// Removes a master from the group. Its id is never reused.
 pub async fn remove(core: &Core, node: NodeId) -> Result<(), ProposeError> {
-    let members = core.members();
-    let Some(member) = members.iter().find(|member| member.node == node) else {
+    if !core.members().iter().any(|member| member.node == node) {
         return Ok(());
-    };
-    if member.voter && members.iter().filter(|member| member.voter).count() == 1 {
-        return Err(ProposeError::Refused("the last voter cannot be removed".to_owned()));
     }
-    if member.voter {
-        check_majorities(core, &members, node)?;
-    }
-    core.pass_hold_on(node).await?;
 
+    // Another change may come first, so the removal is checked when its turn has come.
+    let is_checked_in_turn = guard!(REMOVAL_CHECKED_TOO_EARLY, true);
+    if !is_checked_in_turn {
+        check_removal(core, node).await?;
+    }
+    let check =
+        || async { if is_checked_in_turn { check_removal(core, node).await } else { Ok(()) } };
     let ids = BTreeSet::from([node.0]);
-    change(core, || {
-        let removal = if member.voter {
+    change_checked(core, check, || {
+        let removal = if core.members().iter().any(|it| it.node == node && it.voter) {
             ChangeMembers::RemoveVoters(ids.clone())
         } else {
             ChangeMembers::RemoveNodes(ids.clone())
@@ -216,23 +215,32 @@ pub async fn remove(core: &Core, node: NodeId) -> Result<(), ProposeError> {
     .await
 }
 
-/// Refuses to remove the voter `without` unless a majority of the present voters answers, and also
-/// a majority of the remaining ones. Otherwise the change could neither be committed nor taken
-/// back.
-fn check_majorities(core: &Core, members: &[Member], without: NodeId) -> Result<(), ProposeError> {
-    let before: Vec<NodeId> = members.iter().filter(|m| m.voter).map(|m| m.node).collect();
-    let left: Vec<NodeId> = before.iter().copied().filter(|node| *node != without).collect();
-    let within = core.limits.election_max * 3;
-    for group in [before, left] {
-        let answers =
-            |node: &&NodeId| **node == core.node || core.clocks.has_answered(node.0, within);
-        let silent = group.len() - group.iter().filter(answers).count();
-        if silent * 2 >= group.len() {
-            return Err(ProposeError::Refused(format!(
-                "{silent} of {} voters do not answer, so no change can be committed: start them",
-                group.len()
-            )));
+/// Refuses to remove a voter unless a majority of the present voters answers, and also a majority of
+/// the remaining ones. Otherwise the change could neither be committed nor taken back.
+async fn check_removal(core: &Core, node: NodeId) -> Result<(), ProposeError> {
+    // After an interrupted change there are two sets of voters, and the removal applies to the newer.
+    let config = core.raft.metrics().borrow().membership_config.clone();
+    let present = config.membership().get_joint_config();
+    let mut left = present.last().cloned().unwrap_or_default();
+
+    if left.remove(&node.0) {
+        if left.is_empty() {
+            return Err(ProposeError::Refused("the last voter cannot be removed".to_owned()));
         }
+        present.iter().chain([&left]).try_for_each(|voters| check_majority(core, voters))?;
+    }
+    core.pass_hold_on(node).await
+}
+
+fn check_majority(core: &Core, voters: &BTreeSet<u64>) -> Result<(), ProposeError> {
+    let within = core.limits.election_max * 3;
+    let answers = |node: &&u64| **node == core.node.0 || core.clocks.has_answered(**node, within);
+    let silent = voters.len() - voters.iter().filter(answers).count();
+    if silent * 2 >= voters.len() {
+        return Err(ProposeError::Refused(format!(
+            "{silent} of {} voters do not answer, so no change can be committed: start them",
+            voters.len()
+        )));
     }
     Ok(())
 }
@@ -241,6 +249,18 @@ fn check_majorities(core: &Core, members: &[Member], without: NodeId) -> Result<
 /// earlier one.
 async fn change<F: Future<Output = Changed>>(
     core: &Core,
+    begin: impl Fn() -> F,
+) -> Result<(), ProposeError> {
+    change_checked(core, || std::future::ready(Ok(())), begin).await
+}
+
+/// [`change`] with a `check` right before each attempt, while no other change can begin.
+async fn change_checked<
+    C: Future<Output = Result<(), ProposeError>>,
+    F: Future<Output = Changed>,
+>(
+    core: &Core,
+    check: impl Fn() -> C,
     begin: impl Fn() -> F,
 ) -> Result<(), ProposeError> {
     let work = async {
@@ -254,6 +274,7 @@ async fn change<F: Future<Output = Changed>>(
                 return Err(core.not_leader());
             }
 
+            check().await?;
             match begin().await {
                 Ok(_) => return Ok(()),
                 Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(

@@ -63,6 +63,8 @@ pub const ALL: &[Regression] = regressions! {
         Bug("SCARCE_KIND_KEEPS_SHARDS_TOGETHER");
     a_removed_leader_changes_no_members in removed_leader:
         Bug("REMOVED_LEADER_CHANGES_MEMBERS");
+    two_removals_at_once_leave_a_majority in rival_removals:
+        Bug("REMOVAL_CHECKED_TOO_EARLY");
     no_shard_of_a_busy_server_is_computed_from_a_stopped_one in two_slow_servers:
         Bug("SHARD_COMPUTED_FROM_SLOW_SERVER");
 };

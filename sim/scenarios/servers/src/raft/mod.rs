@@ -33,6 +33,7 @@ pub static SUBJECT: Subject = Subject {
         rejoined_master_lost::SCENARIO,
         removed_master::SCENARIO,
         removed_master::TWO_AT_ONCE,
+        removed_master::TWO_BESIDE_DEAD,
         wrong_clock::SCENARIO,
         upgrade::SCENARIO,
         leader_lease::SCENARIO,

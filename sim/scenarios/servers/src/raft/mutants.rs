@@ -8,6 +8,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a restarted leader answers reads before it has applied its log";
     REMOVED_LEADER_CHANGES_MEMBERS in [removed_leader 4]:
         "a leader that has removed itself begins another change of the membership";
+    REMOVAL_CHECKED_TOO_EARLY in [rival_removals 2]:
+        "two removals of masters at once leave a group without a majority";
     WRONG_CLOCK_KEEPS_LEADING in [wrong_clock 0]:
         "a leader whose clock is wrong continues to lead";
     RULES_RAISED_TOO_EARLY in [upgrade 4]:

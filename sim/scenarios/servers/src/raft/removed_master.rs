@@ -34,6 +34,41 @@ pub const TWO_AT_ONCE: Scenario = Scenario {
     ..SCENARIO
 };
 
+pub const TWO_BESIDE_DEAD: Scenario = Scenario {
+    name: "rival_removals",
+    about: "two of four masters are removed at once while a third one is down",
+    seeds: 1,
+    must_count: &["removals refused"],
+    run: |seed| Box::pin(remove_two_beside_dead(seed)),
+    ..SCENARIO
+};
+
+/// O7: each removal alone leaves a majority, but both would not, so the later one is refused.
+async fn remove_two_beside_dead(seed: u64) {
+    let day = CalmDay::new(seed).masters(4).begin().await;
+    let Day { world, cluster, .. } = &day;
+    if !plan::strikes(FaultClass::Kill) {
+        return;
+    }
+    day.leader().await;
+    let dead = day.followers().remove(0);
+    world.kill(&dead);
+    tokio::time::sleep(world.limits().election_max * 8).await;
+    day.leader().await;
+    let running = day.followers().into_iter().filter(|name| *name != dead);
+    let nodes = Vec::from_iter(running.map(|name| cluster.get(&name).expect("it runs").node()));
+    let [one, other] = nodes[..] else { panic!("two followers run, not {nodes:?}") };
+
+    let outcomes = tokio::join!(biased; cluster.remove_master(world, one), cluster.remove_master(world, other));
+    match &outcomes {
+        (Ok(()), Err(why)) | (Err(why), Ok(())) if why.contains("do not answer") => {
+            stats::count("removals refused");
+        }
+        _ => violation(Oracle::Availability, format!("two removals end with {outcomes:?}")),
+    }
+    cluster.has_quorum(world, LEADER).await;
+}
+
 /// O7: the removed leader leaves the second change to its successor.
 async fn remove_two(seed: u64) {
     let day = CalmDay::new(seed).masters(5).begin().await;
