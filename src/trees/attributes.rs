@@ -1,5 +1,6 @@
 //! Gives a copy the attributes of its source, and no user more access than the source gave.
 
+use mooseng_core::guard;
 use mooseng_core::posix::acl::{self, Acl};
 use mooseng_core::posix::objects::{ABOUT, settings};
 use mooseng_core::seam::paths::{Stat, system};
@@ -57,12 +58,24 @@ fn access(xattrs: &Xattrs, found: &Stat) -> io::Result<Acl> {
     Ok(acl_in(xattrs, acl::ACCESS)?.unwrap_or(Acl::of_mode(found.mode)))
 }
 
-/// Whether the first inode lets a user do more than the second one does.
+/// The permissions that new names get in a directory. Without a default ACL the usual umask decides.
+fn inherited(xattrs: &Xattrs) -> io::Result<Acl> {
+    Ok(acl_in(xattrs, acl::DEFAULT)?.unwrap_or(Acl::of_mode(0o755)))
+}
+
+/// Whether the first inode lets a user do more than the second one does, in a directory also with the
+/// files that are yet to be made.
 pub(super) fn is_more_open((one, was): Found, (other, is): Found) -> io::Result<bool> {
-    let wider = access(&xattrs(one)?, was)?;
-    let narrower = access(&xattrs(other)?, is)?;
+    let [old, new] = [xattrs(one)?, xattrs(other)?];
+    let wider = access(&old, was)?;
+    let narrower = access(&new, is)?;
+    let passes_more_on = was.is_dir()
+        && is.is_dir()
+        && old.get(acl::DEFAULT) != new.get(acl::DEFAULT)
+        && inherited(&old)?.gives_more(was.gid, (&inherited(&new)?, is.gid));
     let lets_owner_in = ![0, is.uid].contains(&was.uid) && (was.mode >> 6) & 5 & !is.mode != 0;
     Ok(wider.gives_more(was.gid, (&narrower, is.gid))
+        || guard!(UNDO_WIDENS_DEFAULT_ACL, passes_more_on)
         || is.mode & !was.mode & STICKY != 0
         || (lets_owner_in && system().user() == 0))
 }
