@@ -44,9 +44,13 @@ struct Job {
 
 /// Rescues unsaved files until the client is closed.
 pub(crate) async fn run(client: Weak<Client>) {
-    let Some(cache) = client.upgrade().map(|client| client.cache.clone()) else { return };
+    let Some(owner) = client.upgrade() else { return };
+    let cache = owner.cache.clone();
+    // A predecessor may have left rescue directories.
+    let mut is_idle = !owner.rescues.has_directories();
+    drop(owner);
+
     let mut jobs = Vec::new();
-    let mut is_idle = true;
     loop {
         if is_idle {
             cache.unsaved.added.notified().await;

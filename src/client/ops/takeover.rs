@@ -86,6 +86,7 @@ impl Client {
             doubtful_locks: self.cache.locks.all(true),
             untold_bytes: untold.bytes,
             untold_changes: untold.changes,
+            rescues: Some(self.rescues.handed()),
             ..session
         };
         self.handles.hand_over(self.session.current().nth, &mut all);
@@ -126,6 +127,11 @@ impl Client {
         from.losses.iter().for_each(|inode| self.cache.losses.add(InodeId(*inode)));
         *self.cache.dirty.untold.lock() =
             Untold { bytes: from.untold_bytes, changes: from.untold_changes };
+        if let Some(rescues) =
+            from.rescues.as_ref().filter(|_| guard!(SUCCESSOR_FORGETS_RESCUES, true))
+        {
+            self.rescues.take_over(rescues);
+        }
         self.start();
     }
 }

@@ -4,7 +4,7 @@ use super::places::Path;
 use super::storing::PARTIAL;
 use crate::cache::unsaved::Loss;
 use mooseng_core::limits::UNSAVED_REPORTED_MAX;
-use mooseng_core::pb::{UnsavedFate, UnsavedReport};
+use mooseng_core::pb::{HandedRescueDir, HandedRescues, UnsavedFate, UnsavedReport};
 use mooseng_core::seam::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -90,6 +90,32 @@ impl Reports {
         state
             .named
             .insert(number, UnsavedReport { number, fate: fate.into(), rescued_to, ..report });
+    }
+
+    /// The reports for a successor. No file waits for its rescue during a takeover.
+    pub fn handed(&self) -> HandedRescues {
+        let state = self.0.lock();
+        let dir =
+            |(path, files): (&Path, &u64)| HandedRescueDir { path: path.0.clone(), files: *files };
+        HandedRescues {
+            last: state.last,
+            count: state.count,
+            named: state.named.values().cloned().collect(),
+            dirs: state.dirs.iter().map(dir).collect(),
+            untold: state.untold,
+        }
+    }
+
+    /// The reverse of [`Reports::handed`].
+    pub fn take_over(&self, from: &HandedRescues) {
+        *self.0.lock() = State {
+            last: from.last,
+            named: from.named.iter().map(|report| (report.number, report.clone())).collect(),
+            count: from.count,
+            dirs: from.dirs.iter().map(|dir| (Path(dir.path.clone()), dir.files)).collect(),
+            untold: from.untold,
+            failed: BTreeSet::new(),
+        };
     }
 
     pub(super) fn has_directories(&self) -> bool {

@@ -5774,6 +5774,33 @@ pub struct Handover {
     /// the number of the first of `views`; otherwise it follows from the crashes
     #[prost(uint64, optional, tag = "22")]
     pub first_view: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "23")]
+    pub rescues: ::core::option::Option<HandedRescues>,
+}
+/// The unsaved files that `health` warns of.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HandedRescues {
+    /// the highest number that a file has got
+    #[prost(uint64, tag = "1")]
+    pub last: u64,
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub named: ::prost::alloc::vec::Vec<UnsavedReport>,
+    #[prost(message, repeated, tag = "4")]
+    pub dirs: ::prost::alloc::vec::Vec<HandedRescueDir>,
+    /// rescued files that no sync has reported
+    #[prost(uint64, tag = "5")]
+    pub untold: u64,
+}
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HandedRescueDir {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub path: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(uint64, tag = "2")]
+    pub files: u64,
 }
 /// An inode that is open, or has a failure to report.
 #[allow(clippy::all)]
