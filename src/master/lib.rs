@@ -169,8 +169,7 @@ pub(crate) struct Shared {
     neighbours: Mutex<mounts::fairness::Neighbours>,
     backups: admin::Backups,
     taking: jobs::snapshots::Taking,
-    /// Held while the leader waits for mounts to flush, because a session knows one flush at a time.
-    flushing: tokio::sync::Mutex<()>,
+    new_quotas: jobs::new_quotas::NewQuotas,
     volume_work: jobs::volumes::Work,
     /// Held while a change of the roster is under way.
     roster_turn: tokio::sync::Mutex<()>,
@@ -331,7 +330,7 @@ impl Shared {
             neighbours: Mutex::default(),
             backups: Default::default(),
             taking: Default::default(),
-            flushing: Default::default(),
+            new_quotas: Default::default(),
             volume_work: Default::default(),
             roster_turn: Default::default(),
         }))

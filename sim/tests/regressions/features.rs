@@ -88,6 +88,16 @@ pub const ALL: &[Regression] = regressions! {
         Bug("TAKEOVER_PAUSES_BESIDE_RESCUE");
     a_snapshot_names_a_mount_that_expires_meanwhile in expiry_during_snapshot:
         Bug("EXPIRED_MOUNT_COUNTS_AS_FLUSHED");
+    a_new_quota_waits_for_a_slow_mount in quota_beside_slow_mount:
+        Bug("QUOTA_OVERTAKES_SLOW_MOUNT");
+    a_clone_waits_for_a_slow_mount in clone_beside_slow_mount:
+        Bug("CLONE_OVERTAKES_SLOW_MOUNT");
+    snapshots_share_their_wait_for_a_slow_mount in snapshots_beside_slow_mount:
+        Arranged;
+    a_successor_still_warns_of_rescued_files in takeover_beside_rescue:
+        Bug("SUCCESSOR_FORGETS_RESCUES");
+    undo_keeps_a_tighter_default_acl in tightened_default_acl:
+        Bug("UNDO_WIDENS_DEFAULT_ACL");
     a_resumed_session_obeys_a_new_quota in quota_during_outage:
         Bug("RESUMED_SESSION_IGNORES_NEW_QUOTA");
     a_close_that_is_given_up_hides_no_error in given_up_files:

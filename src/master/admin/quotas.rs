@@ -3,7 +3,7 @@
 use super::failure::Failure;
 use super::{files, vet_rules};
 use crate::Shared;
-use crate::jobs::usage;
+use crate::jobs::{new_quotas, usage};
 use crate::mounts::flushes::flush_mounts;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
@@ -46,26 +46,10 @@ pub(super) async fn carry_out(
         flush_mounts(shared, volume).await?;
     }
     if request.bytes.or(request.inodes).is_some() || request.owner.is_some() {
-        let limit = async |bytes, inodes, lenient| {
-            let outcome = usage::commit(
-                shared,
-                Kind::Limit(pb::LimitCmd {
-                    volume,
-                    bytes,
-                    inodes,
-                    lenient,
-                    owner: request.owner.filter(|_| lenient),
-                }),
-            )
-            .await?;
-            Errno::check(outcome.errno)
-                .map_err(|_| Failure::not_found("the volume was removed meanwhile"))
-        };
-        limit(request.bytes, request.inodes, true).await?;
-        // Each mount learns of the quota, and commits what it has answered early without an
-        // allowance (invariant Q3).
-        flush_mounts(shared, volume).await?;
-        limit(None, None, false).await?;
+        let pb::QuotaRequest { bytes, inodes, owner, .. } = request;
+        new_quotas::set(shared, pb::LimitCmd { volume, bytes, inodes, owner, lenient: true })
+            .await?
+            .map_err(|_| Failure::not_found("the volume was removed meanwhile"))?;
         if request.owner.is_some() {
             // In a small cluster the reply then has the whole use.
             usage::commit(shared, Kind::CountOwners(true)).await?;

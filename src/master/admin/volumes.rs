@@ -7,9 +7,8 @@ use super::failure::Failure;
 use super::{access, classes, exports, files, linearizable_view, vet_rules};
 use crate::Shared;
 use crate::access::authority;
-use crate::jobs::{usage, volumes};
+use crate::jobs::{new_quotas, volumes};
 use crate::leadership::is_restoring;
-use crate::mounts::flushes::flush_mounts;
 use crate::mounts::space;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::admin_call::Call;
@@ -215,12 +214,7 @@ async fn create(
         volumes::hurry(shared, row.volume).map_err(shared.stops())?;
     }
     if account(&shared.raft.view(), row.volume).map_err(shared.stops())?.lenient {
-        flush_mounts(shared, row.volume).await?;
-        usage::commit(
-            shared,
-            pb::usage_cmd::Kind::Limit(pb::LimitCmd { volume: row.volume, ..Default::default() }),
-        )
-        .await?;
+        new_quotas::enforce(shared, row.volume).await?;
     }
     Ok(row.volume)
 }

@@ -10,6 +10,7 @@ pub(super) mod garbage;
 pub(super) mod history;
 mod leader_region;
 pub(super) mod moves;
+pub(super) mod new_quotas;
 pub(super) mod pace;
 pub(super) mod punch;
 pub(super) mod repair;
@@ -47,7 +48,7 @@ struct Job {
 }
 
 /// The jobs, in the order in which a round takes their steps.
-const JOBS: [Job; 15] = [
+const JOBS: [Job; 16] = [
     Job { name: "dead servers", step: |shared| Box::pin(chunkservers::declare_dead(shared)) },
     Job { name: "silent sessions", step: |shared| Box::pin(sessions::expire(shared)) },
     Job { name: "reports", step: |shared| Box::pin(reports::step(shared)) },
@@ -56,6 +57,10 @@ const JOBS: [Job; 15] = [
     Job { name: "history", step: |shared| Box::pin(history::step(shared)) },
     Job { name: "room", step: |shared| Box::pin(room::step(shared)) },
     Job { name: "usage", step: |shared| Box::pin(usage::step(shared)) },
+    Job {
+        name: "new quotas",
+        step: |shared| Box::pin(async { new_quotas::step(shared).map_err(shared.stops()) }),
+    },
     Job { name: "feeds", step: |shared| Box::pin(feeds::step(shared)) },
     Job { name: "snapshots", step: |shared| Box::pin(snapshots::step(shared)) },
     Job {

@@ -1,6 +1,7 @@
 //! Has mounts commit their changes, before a snapshot (invariant X4) or a daemon's stop.
 
-use super::{own_session, sessions};
+use super::flush_turns::{FLUSH_DEADLINE, Progress};
+use super::own_session;
 use crate::Shared;
 use mooseng_core::ids::SessionId;
 use mooseng_core::{guard, pb, seam};
@@ -8,18 +9,33 @@ use mooseng_namespace::Covers;
 use mooseng_namespace::tables::Sessions;
 use mooseng_tables::{Read, TableError};
 use mooseng_wire::{Refusal, RefusalCode};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long the leader waits for the mounts, and how often it looks meanwhile.
-const FLUSH_DEADLINE: Duration = Duration::from_secs(5);
+/// How often the leader checks whether the mounts have flushed.
 const FLUSH_CHECKED_EVERY: Duration = Duration::from_millis(2);
 
 /// Has the mounts that may change the volume commit their changes. Returns the hosts of those that
 /// have not in time.
 pub(crate) async fn flush_mounts(shared: &Shared, volume: u64) -> Result<Vec<String>, Refusal> {
+    flush_mounts_within(shared, volume, FLUSH_DEADLINE).await
+}
+
+/// [`flush_mounts`] for work in the background, which can wait until a silent mount's session expires.
+pub(crate) async fn flush_mounts_patiently(
+    shared: &Shared,
+    volume: u64,
+) -> Result<Vec<String>, Refusal> {
+    flush_mounts_within(shared, volume, shared.limits.session_ttl + FLUSH_DEADLINE).await
+}
+
+async fn flush_mounts_within(
+    shared: &Shared,
+    volume: u64,
+    patience: Duration,
+) -> Result<Vec<String>, Refusal> {
     let asked = writers(shared, volume).map_err(shared.stops())?;
-    let mut silent = flush_sessions(shared, asked.clone()).await?;
+    let mut silent = wait_for_flushes(shared, asked.clone(), patience).await?;
 
     for host in lapsed(shared, volume, asked).map_err(shared.stops())? {
         if guard!(EXPIRED_MOUNT_COUNTS_AS_FLUSHED, !silent.contains(&host)) {
@@ -54,33 +70,55 @@ fn lapsed(
 /// [`flush_mounts`] for these sessions, each with its host.
 pub(super) async fn flush_sessions(
     shared: &Shared,
-    mut waiting: Vec<(SessionId, String)>,
+    sessions: Vec<(SessionId, String)>,
 ) -> Result<Vec<String>, Refusal> {
-    let _alone = shared.flushing.lock().await;
+    wait_for_flushes(shared, sessions, FLUSH_DEADLINE).await
+}
+
+/// Gives a mount up when `patience` has passed and its flush is overdue. A mount that first finishes
+/// another caller's flush may therefore take longer.
+async fn wait_for_flushes(
+    shared: &Shared,
+    sessions: Vec<(SessionId, String)>,
+    patience: Duration,
+) -> Result<Vec<String>, Refusal> {
     let term = shared.raft.term();
-    let number = seam::rng::random_u64() | 1;
-    // A session may have ended during another flush.
-    waiting.retain(|(session, _)| sessions::is_live(shared, *session).unwrap_or(true));
-    waiting.iter().for_each(|(session, _)| shared.watches.ask_flush(*session, number));
-    let until = seam::now() + FLUSH_DEADLINE;
-    while !waiting.is_empty() && seam::now() < until && shared.raft.term() == term {
-        tokio::time::sleep(FLUSH_CHECKED_EVERY).await;
-        // An only master that has restarted keeps its term, and drops the requests at its first
-        // entry.
-        for (session, _) in waiting.iter().filter(|it| shared.watches.has_lost_flush(it.0, number))
-        {
-            let row = shared.raft.view().get::<Sessions>(session).map_err(shared.stops())?;
-            if guard!(DROPPED_FLUSH_COUNTS, row.is_some_and(|row| !row.ended)) {
-                shared.watches.ask_flush(*session, number);
+    let ticket = shared.watches.flush_ticket();
+    let until = seam::now() + patience;
+    let mut waiting = BTreeMap::from_iter(sessions);
+    let mut asked = BTreeSet::new();
+    let mut silent = Vec::new();
+
+    loop {
+        for session in Vec::from_iter(waiting.keys().copied()) {
+            match shared.watches.flush_progress(session, ticket) {
+                Progress::Done => _ = waiting.remove(&session),
+                Progress::Overdue if seam::now() >= until => {
+                    silent.extend(waiting.remove(&session));
+                }
+                Progress::Waiting | Progress::Overdue => {}
+                Progress::Unasked => {
+                    // An only master that has restarted keeps its term, and drops the requests at its
+                    // first entry.
+                    let may_ask = asked.insert(session) || guard!(DROPPED_FLUSH_COUNTS, true);
+                    let row = shared.raft.view().get::<Sessions>(&session);
+                    if may_ask && row.map_err(shared.stops())?.is_some_and(|row| !row.ended) {
+                        shared.watches.ask_flush(session);
+                    } else {
+                        waiting.remove(&session);
+                    }
+                }
             }
         }
-        waiting.retain(|(session, _)| shared.watches.flush(*session) != 0);
+
+        if shared.raft.term() != term {
+            return Err(Refusal::new(RefusalCode::Busy, "the leader has changed"));
+        }
+        if waiting.is_empty() {
+            return Ok(silent);
+        }
+        tokio::time::sleep(FLUSH_CHECKED_EVERY).await;
     }
-    waiting.iter().for_each(|(session, _)| shared.watches.ask_flush(*session, 0));
-    if shared.raft.term() != term {
-        return Err(Refusal::new(RefusalCode::Busy, "the leader has changed"));
-    }
-    Ok(waiting.into_iter().map(|(_, host)| host).collect())
 }
 
 /// The sessions that may change the volume or one inside it, with their hosts.

@@ -5,6 +5,7 @@ pub(super) mod busiest;
 pub(super) mod departures;
 pub(super) mod directory_readers;
 pub(super) mod fairness;
+mod flush_turns;
 pub(super) mod flushes;
 pub(super) mod loads;
 pub(super) mod lock_waits;

@@ -8,6 +8,7 @@
 //! (invariant F5). Dropped recalls come back, because clients that want an inode keep asking for it
 //! (see `recall`).
 
+use super::flush_turns::{Flushes, Progress, Ticket};
 use super::recall::{self, Recalled, TELL_AGAIN};
 use super::terms::{self, Terms};
 use super::{sessions, settle, space};
@@ -48,6 +49,8 @@ struct State {
     sessions: BTreeMap<SessionId, News>,
     /// Number of the latest call.
     calls: u64,
+    /// The latest ticket of a wait for flushes.
+    tickets: Ticket,
     /// One sender for each call that waits for held inodes. Dropping a sender wakes its call.
     askers: Vec<oneshot::Sender<()>>,
     /// This master is stopping, so no call waits any more.
@@ -64,10 +67,7 @@ struct News {
     since: LogIndex,
     /// Inodes that the session holds and others want.
     recalled: Recalled,
-    /// The number of a flush that the client has not carried out yet; 0 if there is none.
-    flush: u64,
-    /// The number of the last flush that it has carried out.
-    flushed: u64,
+    flushes: Flushes,
     /// The session's latest call.
     call: u64,
     /// Dropping this sender wakes the session's latest call.
@@ -171,29 +171,32 @@ impl Watches {
 
     // ---- flushes ----
 
-    /// Asks the session's client to commit all its changes, under this number; 0 takes the request
-    /// back (invariant X4).
-    pub(crate) fn ask_flush(&self, session: SessionId, number: u64) {
+    /// Begins a wait for flushes (invariant X4).
+    pub(super) fn flush_ticket(&self) -> Ticket {
         let mut state = self.0.lock();
+        state.tickets.0 += 1;
+        state.tickets
+    }
+
+    /// How far the session's client has come with the flush for this ticket.
+    pub(super) fn flush_progress(&self, session: SessionId, ticket: Ticket) -> Progress {
+        let state = self.0.lock();
+        state.sessions.get(&session).map_or(Progress::Unasked, |it| it.flushes.progress(ticket))
+    }
+
+    /// Asks the session's client to commit all its changes, for all tickets so far.
+    pub(super) fn ask_flush(&self, session: SessionId) {
+        let mut state = self.0.lock();
+        let latest = state.tickets;
         let entry = state.sessions.entry(session).or_default();
-        entry.flush = number;
-        entry.waiting.take_if(|_| number != 0);
+        entry.flushes.ask(latest);
+        entry.waiting = None;
     }
 
     /// The number of the flush that the session's client has not carried out yet; 0 if there is
     /// none.
-    pub(crate) fn flush(&self, session: SessionId) -> u64 {
-        self.0.lock().sessions.get(&session).map_or(0, |entry| entry.flush)
-    }
-
-    /// Whether the request for this flush was dropped before the session's client had carried it
-    /// out.
-    pub(crate) fn has_lost_flush(&self, session: SessionId, number: u64) -> bool {
-        self.0
-            .lock()
-            .sessions
-            .get(&session)
-            .is_none_or(|it| ![it.flush, it.flushed].contains(&number))
+    fn flush(&self, session: SessionId) -> u64 {
+        self.0.lock().sessions.get(&session).map_or(0, |entry| entry.flushes.number())
     }
 
     /// Records the flush that a client has carried out. Returns whether the client has yet to hear
@@ -201,10 +204,8 @@ impl Watches {
     fn flushed(&self, request: &pb::WatchRequest) -> bool {
         let mut state = self.0.lock();
         let Some(entry) = state.sessions.get_mut(&SessionId(request.session)) else { return false };
-        if entry.flush == request.flushed && entry.flush != 0 {
-            entry.flushed = std::mem::take(&mut entry.flush);
-        }
-        entry.flush != 0 && entry.flush != request.flush_heard
+        entry.flushes.confirm(request.flushed);
+        ![0, request.flush_heard].contains(&entry.flushes.number())
     }
 
     // ---- recalls ----

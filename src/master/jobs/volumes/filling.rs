@@ -8,8 +8,10 @@
 //! between two walks, so there each walk repeats all steps.
 
 use super::{Entries, PAGE, ask, row_of, set_stage};
+use crate::Shared;
 use crate::jobs::snapshots;
 use crate::leadership::refusal;
+use crate::mounts::flushes::{flush_mounts, flush_mounts_patiently};
 use crate::mounts::own_session::{OwnSession, Stop};
 use crate::mounts::space;
 use bytes::Bytes;
@@ -91,6 +93,24 @@ pub(super) async fn fill(session: &mut OwnSession<'_>, row: VolumeRow) -> Result
     }
 }
 
+/// Takes the snapshot for a clone. No caller would hear of a mount that has not flushed, so this waits
+/// as long as the mount's session lives, and then records an event.
+async fn take_snapshot(shared: &Shared, source: u64, new: pb::SnapshotRow) -> Result<u64, Stop> {
+    let silent = match guard!(CLONE_OVERTAKES_SLOW_MOUNT, true) {
+        true => flush_mounts_patiently(shared, source).await?,
+        false => flush_mounts(shared, source).await?,
+    };
+    let id = snapshots::commit(shared, source, pb::snapshot_cmd::Kind::Take(new)).await??;
+
+    if !silent.is_empty() {
+        let hosts = silent.join(", ");
+        let text =
+            format!("the clone of a volume may lack the latest changes of the mounts on {hosts}");
+        shared.monitor.happened("clone_lacks_changes", pb::Severity::Warning, &text);
+    }
+    Ok(id)
+}
+
 /// Runs operations of a walk, which may stop before any of them.
 async fn carry_out(session: &mut OwnSession<'_>, ops: &[Op]) -> Result<Vec<pb::OpResult>, Stop> {
     refuse_if(fault!("master: clone of a volume interrupted"), Errno::EAGAIN)?;
@@ -133,7 +153,7 @@ impl Walk<'_, '_> {
                 nonce: inode,
                 ..Default::default()
             };
-            let id = snapshots::take(shared, source, new).await?.0?;
+            let id = take_snapshot(shared, source, new).await?;
             // The snapshot of a volume that is being removed lacks files.
             refuse_if(row_of(shared, source)?.is_none_or(|row| row.stage != 0), Errno::ESTALE)?;
             self.filling.snapshot = id;

@@ -225,8 +225,8 @@ pub async fn with_kernel(machine: &Machine) -> Mount {
 }
 
 /// Takes a snapshot as soon as a master leads. Returns the mounts that it names as silent.
-pub(super) async fn take(day: &Day, name: &'static str) -> Vec<String> {
-    let new = pb::SnapshotRow { name: name.into(), ..Default::default() };
+pub(super) async fn take(day: &Day, name: &str) -> Vec<String> {
+    let new = pb::SnapshotRow { name: name.to_owned().into(), ..Default::default() };
     let call = about_history("", pb::snapshot_cmd::Kind::Take(new));
     loop {
         match day.cluster.ask(&day.world, call.clone()).await {

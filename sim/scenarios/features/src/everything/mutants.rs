@@ -180,6 +180,14 @@ pub(super) const ALL: &[Planted] = planted! {
         "a takeover pauses the mount again and again for a minute, although an unsaved file prevents it";
     EXPIRED_MOUNT_COUNTS_AS_FLUSHED in [expiry_during_snapshot 4]:
         "a snapshot does not name a mount whose session has expired while the leader waited for it";
+    QUOTA_OVERTAKES_SLOW_MOUNT in [quota_beside_slow_mount 2]:
+        "a new quota becomes strict although a mount has not flushed, and refuses its closed files";
+    CLONE_OVERTAKES_SLOW_MOUNT in [clone_beside_slow_mount 2]:
+        "the clone of a volume lacks the closed files of a mount that is silent for a few seconds";
+    SUCCESSOR_FORGETS_RESCUES in [takeover_beside_rescue 2]:
+        "the warnings about a mount's rescued files end with a takeover";
+    UNDO_WIDENS_DEFAULT_ACL in [tightened_default_acl 2]:
+        "`undo --to` silently brings back a default ACL that was tightened since the snapshot";
     RESUMED_SESSION_IGNORES_NEW_QUOTA in [quota_during_outage 4]:
         "a resumed session answers early before it has heard of a quota that was set during the outage";
     REFUSED_MOUNT_AWAITS_SESSION in [refused_writer 4]:

@@ -14,15 +14,17 @@ use mooseng_sim_support::admin_calls::about_history;
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine};
 use mooseng_sim_support::files::{MADE, REPAIRED, calm, makes_and_reads};
 use mooseng_sim_world::disk::{DISK_BYTES, SimDisk};
-use mooseng_sim_world::failure::{Oracle, stuck};
+use mooseng_sim_world::failure::{Oracle, stuck, violation};
 use mooseng_sim_world::oracles::liveness::{CONVERGED, within};
 use mooseng_sim_world::oracles::log::Log;
-use mooseng_sim_world::oracles::truth::Snapshot;
+use mooseng_sim_world::oracles::truth::{ACLS, Snapshot, acl_with_user};
 use mooseng_sim_world::scenario::Scenario;
 use mooseng_sim_world::world::damage::{DamageKind, DamageOptions, damage, replicas, victims};
 use mooseng_sim_world::world::regions::REGIONS;
 use mooseng_sim_world::world::{Options, Role};
 use mooseng_sim_world::{stats, trace};
+use mooseng_trees::snapshots;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -39,6 +41,13 @@ pub const CHANGED_MODES: Scenario = Scenario {
     name: "changed_modes",
     about: "a tenant runs `diff` on directories of which only the modes have changed",
     run: |seed| Box::pin(changed_modes(seed)),
+    ..coincidences::SCENARIO
+};
+
+pub const TIGHTENED_DEFAULT_ACL: Scenario = Scenario {
+    name: "tightened_default_acl",
+    about: "a tenant runs `undo` on a directory whose default ACL has become tighter",
+    run: |seed| Box::pin(tightened_default_acl(seed)),
     ..coincidences::SCENARIO
 };
 
@@ -129,10 +138,26 @@ async fn undo_after(
     stats::count(ARRANGED);
 }
 
-/// The model has no modes, but must allow `diff` to report their change.
+/// `diff` reports changed modes, and `undo` takes them back.
 async fn changed_modes(seed: u64) {
     undo_after(seed, async |tenant, _| tenant.change_modes(HOME).await.expect("no fault strikes"))
         .await;
+}
+
+/// O23: the directory keeps its default ACL, so that new files stay private.
+async fn tightened_default_acl(seed: u64) {
+    undo_after(seed, async |tenant, _| {
+        let private = acl_with_user(0o700, 1000);
+        calm(tenant.mount.set_xattr(HOME, ACLS[1], &private).await);
+
+        let asked = snapshots::Asked { deletes: false, reopens: false, is_dry: false };
+        let undo = move || snapshots::undo(Path::new(HOME), "s1", asked).map(drop);
+        tenant.mount.process().run(true, undo).await.0.expect("no fault strikes");
+        if calm(tenant.mount.xattr(HOME, ACLS[1]).await) != Some(private) {
+            violation(Oracle::History, "`undo` has removed a tighter default ACL");
+        }
+    })
+    .await;
 }
 
 /// `diff` does not report the new directory, because the second snapshot has it.

@@ -4,6 +4,7 @@
 pub(super) mod chunkservers;
 pub(super) mod far_snapshot;
 pub(super) mod mounts;
+pub(super) mod slow_mounts;
 pub(super) mod upkeep;
 
 use mooseng_sim_support::calm_day::{CalmDay, Day};

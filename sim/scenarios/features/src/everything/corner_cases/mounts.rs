@@ -6,7 +6,9 @@
 use super::begin_with_identity;
 use crate::everything::coincidences::{self, ARRANGED, with_kernel};
 use bytes::Bytes;
-use mooseng_core::pb::{self, access_request::Kind, admin_call::Call};
+use mooseng_core::pb::{
+    self, UnsavedFate, access_request::Kind, admin_answer::Answer, admin_call::Call,
+};
 use mooseng_sim_support::admin_calls::evict;
 use mooseng_sim_support::calm_day::{CalmDay, Machine, silence_client};
 use mooseng_sim_support::files::{calm, create, written};
@@ -110,7 +112,8 @@ async fn refused_writer(seed: u64) {
     stats::count(ARRANGED);
 }
 
-/// O7: the old process refuses soon, and keeps the file until there is room.
+/// O7: the old process refuses soon, and keeps the file until there is room. O21: its successor still
+/// reports the rescue.
 async fn takeover_beside_rescue(seed: u64) {
     const CREATED: u8 = 1;
     const LIMITED: u8 = 2;
@@ -147,6 +150,7 @@ async fn takeover_beside_rescue(seed: u64) {
 
         while !upgrade(settings, kernel, |_| {}, None).await {}
         assert_eq!(calm(mount.list("").await), [".mooseng-rescued-0", "file"]);
+        mount
     });
     day.steps.wait_for(CREATED).await;
     limit_inodes(1).await;
@@ -159,6 +163,14 @@ async fn takeover_beside_rescue(seed: u64) {
     day.steps.wait_for(REFUSED).await;
     limit_inodes(100).await;
     program.ends(CONVERGED, "the mount is not taken over after the rescue").await;
+
+    sleep(Duration::from_secs(10)).await;
+    let status = day.cluster.ask(&day.world, Call::Status(Default::default())).await;
+    let Ok(Answer::Status(status)) = status else { panic!("no leader answers: {status:?}") };
+    let reports = status.mounts.iter().filter_map(|mount| mount.report.as_ref());
+    if !reports.flat_map(|report| &report.unsaved).any(|it| it.fate() == UnsavedFate::Rescued) {
+        violation(Oracle::Monitoring, "the rescued file is not reported after the takeover");
+    }
     stats::count(ARRANGED);
 }
 

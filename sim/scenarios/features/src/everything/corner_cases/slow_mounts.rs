@@ -1,0 +1,167 @@
+//! A mount is silent for longer than the leader waits for a flush, but keeps its session.
+//!
+//! Checked: what each function says. Not checked: a mount whose session expires meanwhile (`mounts`).
+
+use crate::everything::coincidences::{self, ARRANGED};
+use crate::everything::mount::Mount;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use mooseng_core::pb::{self, admin_call::Call, volume_request::Kind};
+use mooseng_namespace::account;
+use mooseng_sim_support::calm_day::{CalmDay, Day, Machine, silence_client};
+use mooseng_sim_support::files::calm;
+use mooseng_sim_support::strikes::masters_know_rules;
+use mooseng_sim_world::cluster::administrator::Administrator;
+use mooseng_sim_world::failure::{Oracle, violation};
+use mooseng_sim_world::kernel::{O_CREAT, O_RDWR};
+use mooseng_sim_world::oracles::liveness::{CONVERGED, within};
+use mooseng_sim_world::scenario::Scenario;
+use mooseng_sim_world::world::newcomers::Identified;
+use mooseng_sim_world::{stats, trace};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+pub const QUOTA: Scenario = Scenario {
+    name: "quota_beside_slow_mount",
+    about: "a quota is set while a silent mount has closed files that the masters lack",
+    run: |seed| Box::pin(quota(seed)),
+    ..coincidences::SCENARIO
+};
+
+pub const CLONE: Scenario = Scenario {
+    name: "clone_beside_slow_mount",
+    about: "a volume is cloned while a silent mount has closed files that the masters lack",
+    run: |seed| Box::pin(clone(seed)),
+    ..coincidences::SCENARIO
+};
+
+pub const SNAPSHOTS: Scenario = Scenario {
+    name: "snapshots_beside_slow_mount",
+    about: "many snapshots wait for one silent mount at once",
+    run: |seed| Box::pin(snapshots(seed)),
+    ..coincidences::SCENARIO
+};
+
+const VOLUME: &str = "/source";
+const FILES: usize = 10;
+/// Longer than the leader waits for a flush.
+const SILENCE: Duration = Duration::from_secs(8);
+
+const READY: u8 = 1;
+const SILENCED: u8 = 2;
+const CLOSED: u8 = 3;
+const RECONNECTED: u8 = 4;
+
+fn create_volume(path: &'static str, new: pb::NewVolume) -> Call {
+    let kind = Some(Kind::Create(new));
+    Call::Volume(pb::VolumeRequest { path: path.into(), kind, ..Default::default() })
+}
+
+/// Forms a cluster with a volume. Its sessions outlast the [`SILENCE`].
+async fn begin(seed: u64) -> Day {
+    let day = CalmDay::new(seed).production_limits().prepare();
+    Administrator::of(&day.world, &day.cluster, Identified::FromTheStart);
+    day.form().await;
+    masters_know_rules(&day).await;
+
+    let creation = create_volume(VOLUME, Default::default());
+    day.cluster.ask(&day.world, creation).await.expect("a leader");
+    day
+}
+
+/// Closes files while the masters are out of reach, and syncs them afterwards.
+async fn close_files(mut machine: Machine) -> Mount {
+    Arc::make_mut(&mut machine.config.limits).inodes_held_max = 100;
+    let mut mount = coincidences::with_kernel(&machine).await;
+    calm(mount.mkdir(&format!("{VOLUME}/dir")).await);
+    calm(mount.mkdir(&format!("{VOLUME}/dir/leased")).await);
+    calm(mount.client.sync_all().await.map_err(|lost| lost.errno));
+    calm(mount.mkdir(&format!("{VOLUME}/dir/fresh")).await);
+    machine.steps.reach(READY);
+
+    machine.steps.wait_for(SILENCED).await;
+    for number in 0..FILES {
+        let file =
+            calm(mount.open(&format!("{VOLUME}/dir/fresh/{number}"), O_RDWR | O_CREAT).await);
+        calm(mount.write(file, 0, &Bytes::from_static(b"closed")).await);
+        calm(mount.close(file).await);
+    }
+    machine.steps.reach(CLOSED);
+
+    machine.steps.wait_for(RECONNECTED).await;
+    if let Err(lost) = mount.client.sync_all().await {
+        violation(Oracle::Quotas, format!("a slow mount has lost closed files: {lost}"));
+    }
+    mount
+}
+
+/// Makes the call while the mount is silent. It may outlast the silence.
+async fn ask_during_silence(day: &Day, call: Call) {
+    day.steps.wait_for(READY).await;
+    silence_client(&day.world);
+    day.steps.reach(SILENCED);
+    day.steps.wait_for(CLOSED).await;
+
+    let reconnect = async {
+        sleep(SILENCE).await;
+        day.world.no_holes();
+        day.steps.reach(RECONNECTED);
+    };
+    let (answer, ()) = tokio::join!(biased; day.cluster.ask(&day.world, call), reconnect);
+    answer.expect("a leader");
+}
+
+/// O22: the quota loses no closed file, and becomes strict afterwards.
+async fn quota(seed: u64) {
+    let day = begin(seed).await;
+    let program = day.program(1, close_files);
+
+    let request = pb::QuotaRequest { inodes: Some(6), ..Default::default() };
+    ask_during_silence(&day, Call::Quota(request)).await;
+    program.ends(CONVERGED, "the mount does not sync").await;
+
+    within("ms until a quota was strict", Duration::from_secs(10), trace::now_ns(), || {
+        let row = account(&day.cluster.leader_view(&day.world)?, 0).expect("tables");
+        if row.lenient { Err("the quota is still lenient".to_owned()) } else { Ok(()) }
+    })
+    .await;
+    stats::count(ARRANGED);
+}
+
+/// O23: the clone has the files that were closed before the command.
+async fn clone(seed: u64) {
+    let day = begin(seed).await;
+    let program = day.program(1, |machine: Machine| async move {
+        let mut mount = close_files(machine).await;
+        sleep(Duration::from_secs(5)).await;
+
+        let names = mount.list("/clone/dir/fresh").await;
+        if names.as_ref().map(Vec::len) != Ok(FILES) {
+            violation(Oracle::History, format!("a clone has {names:?} of {FILES} closed files"));
+        }
+    });
+
+    let source = Some(pb::Descent { path: VOLUME.into(), ..Default::default() });
+    let new = pb::NewVolume { source, ..Default::default() };
+    ask_during_silence(&day, create_volume("/clone", new)).await;
+    program.ends(CONVERGED, "the clone is not read").await;
+    stats::count(ARRANGED);
+}
+
+/// O7: the snapshots share one wait, and each names the mount.
+async fn snapshots(seed: u64) {
+    let day = begin(seed).await;
+    let program = day.program(1, |machine: Machine| async move { machine.mount().await });
+    program.ends(CONVERGED, "no mount begins").await;
+    silence_client(&day.world);
+
+    let take = async |number: u64| {
+        sleep(Duration::from_millis(number * 100)).await;
+        coincidences::take(&day, &format!("snapshot-{number}")).await
+    };
+    match tokio::time::timeout(SILENCE, join_all((0..8).map(take))).await {
+        Ok(all) if all.iter().all(|silent| *silent == ["c1"]) => stats::count(ARRANGED),
+        other => violation(Oracle::Availability, format!("the snapshots end with {other:?}")),
+    }
+}
