@@ -94,6 +94,8 @@ pub const ALL: &[Regression] = regressions! {
         Bug("CLONE_OVERTAKES_SLOW_MOUNT");
     snapshots_share_their_wait_for_a_slow_mount in snapshots_beside_slow_mount:
         Arranged;
+    a_successor_reports_an_earlier_failure in takeover_after_failure:
+        Bug("SUCCESSOR_FORGETS_FAILURES");
     a_successor_still_warns_of_rescued_files in takeover_beside_rescue:
         Bug("SUCCESSOR_FORGETS_RESCUES");
     undo_keeps_a_tighter_default_acl in tightened_default_acl:

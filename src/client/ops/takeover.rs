@@ -115,7 +115,9 @@ impl Client {
             let inode = self.cache.table.get_or_new(InodeId(old.inode));
             let mut state = inode.lock();
             old.attr.iter().for_each(|attr| state.learn(attr, Valid::default()));
-            state.file().failures = Failures::taken(old);
+            if guard!(SUCCESSOR_FORGETS_FAILURES, true) {
+                state.file().failures = Failures::taken(old);
+            }
             old.is_pinned.then(|| state.file().opens.pinned());
             drop(state);
             inode

@@ -116,9 +116,10 @@ impl State {
         if let Some(small) = &self.fixed_sizes {
             return small.contains(path);
         }
-        let Some(sizes) = &mut self.points.sizes else {
-            return self.points.chosen.contains_key(name);
-        };
+        if self.points.chosen.contains_key(name) {
+            return true;
+        }
+        let Some(sizes) = &mut self.points.sizes else { return false };
         *sizes.entry(name).or_insert_with(|| {
             // The sizes of one crate work together: a checkpoint falls inside an extent only if the
             // pieces are small too.

@@ -259,7 +259,7 @@ impl Tenant {
     }
 
     /// Changes the mode of everything in the home.
-    pub async fn change_modes(&self, home: &str) -> Step {
+    async fn change_modes(&self, home: &str) -> Step {
         for path in self.files(home).into_keys() {
             let path = self.mount.within(&format!("{home}{path}"));
             self.mount.process().chmod(&path, 0o777).await?;

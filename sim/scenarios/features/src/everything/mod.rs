@@ -176,6 +176,7 @@ pub static SUBJECT: Subject = Subject {
         corner_cases::mounts::EXPIRY_DURING_SNAPSHOT,
         corner_cases::mounts::QUOTA_DURING_OUTAGE,
         corner_cases::mounts::REFUSED_WRITER,
+        corner_cases::mounts::TAKEOVER_AFTER_FAILURE,
         corner_cases::mounts::TAKEOVER_BESIDE_RESCUE,
         corner_cases::slow_mounts::CLONE,
         corner_cases::slow_mounts::QUOTA,

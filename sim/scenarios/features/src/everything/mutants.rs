@@ -184,6 +184,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a new quota becomes strict although a mount has not flushed, and refuses its closed files";
     CLONE_OVERTAKES_SLOW_MOUNT in [clone_beside_slow_mount 2]:
         "the clone of a volume lacks the closed files of a mount that is silent for a few seconds";
+    SUCCESSOR_FORGETS_FAILURES in [takeover_after_failure 2]:
+        "an fsync after a takeover does not report a write-back that has failed before";
     SUCCESSOR_FORGETS_RESCUES in [takeover_beside_rescue 2]:
         "the warnings about a mount's rescued files end with a takeover";
     UNDO_WIDENS_DEFAULT_ACL in [tightened_default_acl 2]:

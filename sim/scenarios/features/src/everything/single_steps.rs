@@ -15,6 +15,7 @@ use mooseng_sim_support::calm_day::{CalmDay, Day, Machine};
 use mooseng_sim_support::files::{MADE, REPAIRED, calm, makes_and_reads};
 use mooseng_sim_world::disk::{DISK_BYTES, SimDisk};
 use mooseng_sim_world::failure::{Oracle, stuck, violation};
+use mooseng_sim_world::kernel::{O_CREAT, O_RDWR};
 use mooseng_sim_world::oracles::liveness::{CONVERGED, within};
 use mooseng_sim_world::oracles::log::Log;
 use mooseng_sim_world::oracles::truth::{ACLS, Snapshot, acl_with_user};
@@ -39,7 +40,7 @@ pub const LINKED_FILES: Scenario = Scenario {
 
 pub const CHANGED_MODES: Scenario = Scenario {
     name: "changed_modes",
-    about: "a tenant runs `diff` on directories of which only the modes have changed",
+    about: "a tenant runs `diff` on inodes of which only the mode or the times have changed",
     run: |seed| Box::pin(changed_modes(seed)),
     ..coincidences::SCENARIO
 };
@@ -125,6 +126,8 @@ async fn undo_after(
                 Tenant::start(stage.clone(), machine.context, machine.config, &cache).await;
             calm(tenant.mount.mkdir(HOME).await);
             calm(tenant.mount.mkdir(&format!("{HOME}/d")).await);
+            let file = calm(tenant.mount.open(&format!("{HOME}/file"), O_RDWR | O_CREAT).await);
+            calm(tenant.mount.close(file).await);
 
             stage.take_snapshot("", "s1").await;
             let mut snapshots = stage.truth.model().now.history.snapshots.clone();
@@ -138,10 +141,15 @@ async fn undo_after(
     stats::count(ARRANGED);
 }
 
-/// `diff` reports changed modes, and `undo` takes them back.
+/// The model has no times, but must allow `diff` to report their change.
 async fn changed_modes(seed: u64) {
-    undo_after(seed, async |tenant, _| tenant.change_modes(HOME).await.expect("no fault strikes"))
-        .await;
+    undo_after(seed, async |tenant, _| {
+        let process = tenant.mount.process();
+        calm(process.chmod(HOME, 0o777).await);
+        calm(process.utimens(&format!("{HOME}/file"), Some(1)).await);
+        calm(tenant.mount.client.sync_all().await.map_err(|lost| lost.errno));
+    })
+    .await;
 }
 
 /// O23: the directory keeps its default ACL, so that new files stay private.

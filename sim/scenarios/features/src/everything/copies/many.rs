@@ -2,16 +2,19 @@
 //! copy is made while no chunkserver runs, one while a file has no name, and some senders are killed.
 //!
 //! Checked (O29): each copy equals its snapshot; the store holds at most twice the kept bytes; a change
-//! sends little more than its bytes; bytes that could not be read are reported, and sent later.
+//! sends little more than its bytes; the next sender finishes a killed one's copy; bytes that could not be read
+//! are reported, and sent later.
 
 use super::judge::{COMPARED, Judge, sound};
 use super::options;
+use super::scripted_store::Scripted;
 use crate::everything::Mount;
 use bytes::Bytes;
 use mooseng_client::{Client, NewFile};
 use mooseng_core::ids::InodeId;
 use mooseng_core::seam::rng::random_bytes;
 use mooseng_core::trust::sealing::Key;
+use mooseng_offsite::Archive;
 use mooseng_offsite::prune::prune;
 use mooseng_offsite::send::{Progress, Report, send};
 use mooseng_sim_support::calm_day::{CalmDay, Machine};
@@ -20,7 +23,8 @@ use mooseng_sim_support::strikes::masters_know_rules;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::{O_CREAT, O_RDWR};
 use mooseng_sim_world::oracles::truth::{ROOT, Truth};
-use mooseng_sim_world::rng::Rng;
+use mooseng_sim_world::plan;
+use mooseng_sim_world::rng::{Ratio, Rng};
 use mooseng_sim_world::scenario::Scenario;
 use mooseng_sim_world::world::Role;
 use std::collections::BTreeMap;
@@ -49,7 +53,10 @@ async fn run(seed: u64) {
     day.world.frames.watch(truth.clone());
     day.cluster.appliers.add(Arc::new(truth.clone()));
     if seed % 2 == 1 {
-        mooseng_sim_world::plan::shrink_sizes();
+        plan::shrink_sizes();
+        // Only then does a sender save its progress, also within an extent.
+        plan::choose_point("size: mooseng_offsite::send::run::CHECKPOINT_BYTES", Ratio::ALWAYS);
+        plan::choose_point("size: mooseng_offsite::send::content::PIECE_BYTES", Ratio::ALWAYS);
     }
     day.form().await;
     masters_know_rules(&day).await;
@@ -102,9 +109,14 @@ async fn work(machine: Machine, judge: Judge, runs: u32) {
     send_now().await;
     let mut rng = machine.rng("changes");
     for run in 0..runs {
-        if run % 50 == 20 {
+        // At first the sender is killed within a long extent, and later between short ones.
+        if run == 0 || run % 50 == 20 {
+            let last = judge.copies().await.0.last().map_or(0, |copy| copy.snapshot);
             interrupt(&judge, &sender).await;
             send_now().await;
+            if !judge.copies().await.0.iter().any(|copy| copy.is_full && copy.snapshot > last) {
+                violation(Oracle::OffsiteBackups, "a killed sender's copy is not finished");
+            }
         }
         let written = change(&mut mount, &mut rng).await;
         let (report, bytes) = send_now().await;
@@ -137,7 +149,9 @@ fn manifests(judge: &Judge) -> BTreeMap<String, Bytes> {
 
 /// Kills a sender of a full copy after its first manifest, and prunes the store.
 async fn interrupt(judge: &Judge, client: &Arc<Client>) {
-    let archive = judge.open().await;
+    let store = Scripted::new(judge.store.clone());
+    store.script.lock().stalls_after_manifest = true;
+    let archive = sound(Archive::open(store, judge.key.clone()).await);
     let before = manifests(judge).len();
     let has_saved = async {
         while manifests(judge).len() == before {

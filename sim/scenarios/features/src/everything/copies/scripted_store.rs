@@ -21,6 +21,8 @@ pub struct Script {
     pub is_careless: bool,
     /// While this is set, writes of manifests wait.
     pub holds_manifests: bool,
+    /// The write of a manifest takes effect, but is never answered.
+    pub stalls_after_manifest: bool,
     /// So many writes have waited.
     pub held: usize,
     /// It has handed out so many bytes.
@@ -64,7 +66,12 @@ impl Store for Scripted {
         if self.script.lock().is_careless {
             self.sound.0.lock().remove(name);
         }
-        self.sound.create(name, parts).await
+        self.sound.create(name, parts).await?;
+
+        if name.starts_with("copies/") && self.script.lock().stalls_after_manifest {
+            std::future::pending::<()>().await;
+        }
+        Ok(())
     }
 
     async fn read(&self, name: &str, range: Range<u64>) -> Result<Bytes, Failure> {

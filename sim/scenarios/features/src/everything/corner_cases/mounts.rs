@@ -17,8 +17,9 @@ use mooseng_sim_world::cluster::mounts::{connect_to, upgrade};
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::{O_CREAT, O_RDWR};
 use mooseng_sim_world::oracles::liveness::CONVERGED;
+use mooseng_sim_world::rng::Ratio;
 use mooseng_sim_world::scenario::Scenario;
-use mooseng_sim_world::stats;
+use mooseng_sim_world::{plan, stats};
 use mooseng_wire::{Call as _, calls};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +43,13 @@ pub const TAKEOVER_BESIDE_RESCUE: Scenario = Scenario {
     name: "takeover_beside_rescue",
     about: "a new process wants a mount whose unsaved file has no room for its rescue",
     run: |seed| Box::pin(takeover_beside_rescue(seed)),
+    ..coincidences::SCENARIO
+};
+
+pub const TAKEOVER_AFTER_FAILURE: Scenario = Scenario {
+    name: "takeover_after_failure",
+    about: "a new process takes a mount over after a write-back of an open file has failed",
+    run: |seed| Box::pin(takeover_after_failure(seed)),
     ..coincidences::SCENARIO
 };
 
@@ -171,6 +179,32 @@ async fn takeover_beside_rescue(seed: u64) {
     if !reports.flat_map(|report| &report.unsaved).any(|it| it.fate() == UnsavedFate::Rescued) {
         violation(Oracle::Monitoring, "the rescued file is not reported after the takeover");
     }
+    stats::count(ARRANGED);
+}
+
+/// O11: the successor reports the error that its predecessor has owed.
+async fn takeover_after_failure(seed: u64) {
+    const FAILURE: &str = "client: write-back fails";
+    let day = CalmDay::new(seed).begin().await;
+    masters_know_rules(&day).await;
+
+    let program = day.program(1, |machine: Machine| async move {
+        let mut mount = with_kernel(&machine).await;
+        let file = calm(mount.open("/file", O_RDWR | O_CREAT).await);
+        plan::choose_point(FAILURE, Ratio::ALWAYS);
+        calm(mount.write(file, 0, &vec![1; 70_000].into()).await);
+        while mount.client.stats().failed_writebacks == 0 {
+            sleep(Duration::from_millis(100)).await;
+        }
+        plan::choose_point(FAILURE, Ratio::NEVER);
+
+        let kernel = mount.kernel.as_ref().expect("the mount has a kernel");
+        while !upgrade((&machine.context, &machine.config, ""), kernel, |_| {}, None).await {}
+        if mount.fsync(file).await.is_ok() {
+            violation(Oracle::ErrorReporting, "a successor does not report a failed write-back");
+        }
+    });
+    program.ends(CONVERGED, "the mount is not taken over").await;
     stats::count(ARRANGED);
 }
 
