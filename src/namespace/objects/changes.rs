@@ -42,8 +42,7 @@ impl State<'_> {
         }
         if let Some(pb::Unchanged { inode, change }) = op.unchanged {
             let found = old.as_ref().map(|(_, old)| (old.attr.inode, old.attr.change));
-            let has_changed = guard!(EXPIRY_TAKES_NEW_OBJECT, found != Some((inode, change)));
-            refuse_if(has_changed, Errno::ECANCELED)?;
+            refuse_if(found != Some((inode, change)), Errno::ECANCELED)?;
             old.iter().try_for_each(|(_, object)| self.vet_expiry(op, object))?;
         }
         let is_needless = |old: &Inode| op.ends_bucket || (op.prunes_plain && old.is_like(&dir));

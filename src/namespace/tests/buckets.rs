@@ -184,3 +184,28 @@ fn unused_private_keys_are_bounded_and_go_with_their_bucket() {
     }
     assert_eq!([rig.rows::<PrivateKeys>(), rig.rows::<PrivateKeyCounts>()], [0, 0]);
 }
+
+/// A gateway of 0.5.0 names no key, so the masters cannot tell that the new object is not due.
+#[test]
+fn the_expiry_of_an_older_gateway_spares_a_replaced_object() {
+    let mut rig = Rig::production();
+    let expiry = |rig: &Rig, inode| {
+        Op::Object(pb::ObjectOp {
+            parent: ROOT,
+            name: "key".into(),
+            action: pb::ObjectAction::Delete.into(),
+            unchanged: Some(pb::Unchanged { inode, change: rig.attr(inode).unwrap().change }),
+            ..Default::default()
+        })
+    };
+    let old = rig.file(ROOT, "key");
+    let late = expiry(&rig, old);
+    rig.unlink(ROOT, "key", false).unwrap();
+    let new = rig.file(ROOT, "key");
+
+    assert_eq!(rig.op(late).unwrap_err(), Errno::ECANCELED);
+    assert_eq!(rig.lookup(ROOT, "key"), Ok(new));
+
+    rig.op(expiry(&rig, new)).unwrap();
+    assert_eq!(rig.lookup(ROOT, "key"), Err(Errno::ENOENT));
+}

@@ -146,6 +146,10 @@ async fn undo_to_snapshot(blue: &Store, root: &Process) {
     expect("notes of lost settings", &left_out.join(" "), &"gone own/lost own/revoked".to_owned());
     let public = noted(&report, |it| matches!(it, What::PublicBucket));
     expect("notes of public buckets", &public.join(" "), &"site".to_owned());
+
+    // The bucket's list of private keys hides the object from S3, but only its mode does on a mount.
+    let mode = calm(root.stat(&format!("{site}/secret")).await).mode;
+    expect("the rights of others to a private object", &(mode & 0o7), &0);
 }
 
 /// What `cp -a`, `rsync` and `tar` do to a private object, and what ends its privacy.

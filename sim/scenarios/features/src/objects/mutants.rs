@@ -30,8 +30,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a read that its caller has given up keeps its range, for which other readers wait";
     TRUNCATION_STOPS_WITH_CALLER in [objects 100]:
         "a truncation that its caller has given up applies by half";
-    EXPIRY_TAKES_NEW_OBJECT in [expiry 8]:
-        "a lifecycle rule deletes the object that has just replaced an old one";
     JUMP_EXPIRES_OBJECTS in [expiry 4]:
         "new objects expire when the clocks jump forward";
     PARTS_FILL_TRASH in [objects 20]:
