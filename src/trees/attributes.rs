@@ -58,9 +58,10 @@ fn access(xattrs: &Xattrs, found: &Stat) -> io::Result<Acl> {
     Ok(acl_in(xattrs, acl::ACCESS)?.unwrap_or(Acl::of_mode(found.mode)))
 }
 
-/// The permissions that new names get in a directory. Without a default ACL the usual umask decides.
-fn inherited(xattrs: &Xattrs) -> io::Result<Acl> {
-    Ok(acl_in(xattrs, acl::DEFAULT)?.unwrap_or(Acl::of_mode(0o755)))
+/// The permissions that new names get in a directory. Without a default ACL the usual umask decides,
+/// and the directory's own mode keeps users out.
+fn inherited(xattrs: &Xattrs, dir: &Stat) -> io::Result<Acl> {
+    Ok(acl_in(xattrs, acl::DEFAULT)?.unwrap_or(Acl::of_mode(dir.mode & 0o755)))
 }
 
 /// Whether the first inode lets a user do more than the second one does, in a directory also with the
@@ -72,7 +73,7 @@ pub(super) fn is_more_open((one, was): Found, (other, is): Found) -> io::Result<
     let passes_more_on = was.is_dir()
         && is.is_dir()
         && old.get(acl::DEFAULT) != new.get(acl::DEFAULT)
-        && inherited(&old)?.gives_more(was.gid, (&inherited(&new)?, is.gid));
+        && inherited(&old, was)?.gives_more(was.gid, (&inherited(&new, is)?, is.gid));
     let lets_owner_in = ![0, is.uid].contains(&was.uid) && (was.mode >> 6) & 5 & !is.mode != 0;
     Ok(wider.gives_more(was.gid, (&narrower, is.gid))
         || guard!(UNDO_WIDENS_DEFAULT_ACL, passes_more_on)

@@ -4,11 +4,12 @@
 use super::usage;
 use crate::Shared;
 use crate::leadership::is_restoring;
-use crate::mounts::flushes::{flush_mounts, flush_mounts_patiently};
+use crate::mounts::flushes::flush_mounts;
+use futures_util::{StreamExt, stream};
 use mooseng_core::errno::Errno;
-use mooseng_core::guard;
 use mooseng_core::pb::{self, usage_cmd::Kind};
 use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_core::{guard, shrunk};
 use mooseng_namespace::tables::{Accounts, Counters};
 use mooseng_tables::{Read, TableError};
 use mooseng_wire::Refusal;
@@ -18,6 +19,8 @@ use std::time::Duration;
 
 /// How often the leader searches for lenient quotas that a cancelled call or another leader has left.
 const SEARCHED_EVERY: Duration = Duration::from_secs(60);
+/// Most volumes whose mounts the background flushes at once.
+const AT_ONCE: usize = 16;
 
 /// What the changes of quotas share.
 #[derive(Default)]
@@ -72,14 +75,6 @@ pub(crate) async fn enforce(shared: &Shared, volume: u64) -> Result<(), Refusal>
     end_leniency(shared, volume, change).await
 }
 
-/// A mount that keeps its session without ever flushing must not keep the quota lenient, so the wait
-/// ends when a silent mount's session would have expired.
-async fn enforce_patiently(shared: &Shared, volume: u64) -> Result<(), Refusal> {
-    let change = latest_change(shared, volume).await;
-    flush_mounts_patiently(shared, volume).await?;
-    end_leniency(shared, volume, change).await
-}
-
 async fn latest_change(shared: &Shared, volume: u64) -> Option<u64> {
     shared.new_quotas.changes.lock().await.latest.get(&volume).copied()
 }
@@ -128,11 +123,27 @@ fn lenient_volumes(shared: &Shared) -> Result<Vec<u64>, TableError> {
     Ok(found)
 }
 
+/// Waits for as long as a session lives. A flush would not do: a silent mount loses its session early
+/// if another one waits for it, and may then resume it. Nor may a mount keep a quota lenient for
+/// ever by never flushing.
 async fn enforce_all(shared: Arc<Shared>, volumes: Vec<u64>) {
+    let mut changes = Vec::new();
     for volume in volumes {
-        if let Err(refusal) = enforce_patiently(&shared, volume).await {
-            tracing::debug!(volume, %refusal, "a new quota stays lenient until the next search");
-            break;
+        changes.push((volume, latest_change(&shared, volume).await));
+    }
+    tokio::time::sleep(shared.limits.session_ttl).await;
+
+    let enforce = |(volume, change): (u64, Option<u64>)| {
+        let shared = shared.clone();
+        async move {
+            flush_mounts(&shared, volume).await?;
+            end_leniency(&shared, volume, change).await
+        }
+    };
+    let mut outcomes = stream::iter(changes).map(enforce).buffer_unordered(shrunk!(AT_ONCE, 1));
+    while let Some(outcome) = outcomes.next().await {
+        if let Err(refusal) = outcome {
+            tracing::debug!(%refusal, "a new quota stays lenient until the next search");
         }
     }
     shared.new_quotas.search.lock().has_task = false;

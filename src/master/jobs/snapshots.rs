@@ -5,11 +5,12 @@ use crate::Shared;
 use crate::leadership::{is_restoring, refusal};
 use crate::mounts::flushes::flush_mounts;
 use crate::mounts::space;
+use futures_util::{StreamExt, stream};
 use mooseng_core::errno::Errno;
-use mooseng_core::guard;
 use mooseng_core::pb::{self, Period, snapshot_cmd::Kind};
 use mooseng_core::posix::SET_BACK_NS;
 use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_core::{guard, shrunk};
 use mooseng_namespace::snapshots_of;
 use mooseng_namespace::tables::{Purging, Schedules};
 use mooseng_tables::Read;
@@ -21,6 +22,8 @@ use time::UtcDateTime;
 
 /// How often the leader compares the snapshots with their schedules.
 const SCHEDULED_EVERY: Duration = Duration::from_secs(10);
+/// So many volumes follow their schedules at once, because each may wait for a silent mount.
+const VOLUMES_AT_ONCE: usize = 16;
 /// For how long one round purges.
 pub(super) const PURGE_TIME: Duration = Duration::from_millis(200);
 
@@ -79,20 +82,24 @@ pub(super) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
 }
 
 async fn follow_all(shared: Arc<Shared>, schedules: Vec<(u64, pb::ScheduleRow)>) {
-    for (volume, schedule @ pb::ScheduleRow { hourly, daily, weekly, monthly }) in schedules {
-        let all = [
-            (Period::Hourly, hourly),
-            (Period::Daily, daily),
-            (Period::Weekly, weekly),
-            (Period::Monthly, monthly),
-        ];
-        for (period, kept) in all.into_iter().filter(|(_, kept)| *kept > 0) {
-            if let Err(refusal) = follow(&shared, (volume, schedule), period, kept as usize).await {
-                tracing::debug!(%refusal, "a schedule was not followed, and is tried again");
-            }
+    let follow = |(volume, schedule)| follow_periods(&shared, volume, schedule);
+    stream::iter(schedules).for_each_concurrent(shrunk!(VOLUMES_AT_ONCE, 1), follow).await;
+    *shared.taking.due.lock() = seam::now() + SCHEDULED_EVERY;
+}
+
+async fn follow_periods(shared: &Shared, volume: u64, schedule: pb::ScheduleRow) {
+    let pb::ScheduleRow { hourly, daily, weekly, monthly } = schedule;
+    let all = [
+        (Period::Hourly, hourly),
+        (Period::Daily, daily),
+        (Period::Weekly, weekly),
+        (Period::Monthly, monthly),
+    ];
+    for (period, kept) in all.into_iter().filter(|(_, kept)| *kept > 0) {
+        if let Err(refusal) = follow(shared, (volume, schedule), period, kept as usize).await {
+            tracing::debug!(%refusal, "a schedule was not followed, and is tried again");
         }
     }
-    *shared.taking.due.lock() = seam::now() + SCHEDULED_EVERY;
 }
 
 /// Takes the snapshot of the present period, and deletes all but the newest `kept`.

@@ -122,7 +122,7 @@ async fn wait_for_flushes(
 }
 
 /// The sessions that may change the volume or one inside it, with their hosts.
-pub(super) fn writers(
+pub(crate) fn writers(
     shared: &Shared,
     volume: u64,
 ) -> Result<Vec<(SessionId, String)>, TableError> {

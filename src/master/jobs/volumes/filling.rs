@@ -7,11 +7,12 @@
 //! The source can also be a removed volume in the trash (invariant Y7). Names may leave the trash
 //! between two walks, so there each walk repeats all steps.
 
-use super::{Entries, PAGE, ask, row_of, set_stage};
+use super::{Entries, PAGE, ask, row_of, set_stage, step_aside};
 use crate::Shared;
+use crate::admin::exports::path_of;
 use crate::jobs::snapshots;
 use crate::leadership::refusal;
-use crate::mounts::flushes::{flush_mounts, flush_mounts_patiently};
+use crate::mounts::flushes::{flush_mounts, flush_mounts_patiently, writers};
 use crate::mounts::own_session::{OwnSession, Stop};
 use crate::mounts::space;
 use bytes::Bytes;
@@ -95,17 +96,27 @@ pub(super) async fn fill(session: &mut OwnSession<'_>, row: VolumeRow) -> Result
 
 /// Takes the snapshot for a clone. No caller would hear of a mount that has not flushed, so this waits
 /// as long as the mount's session lives, and then records an event.
-async fn take_snapshot(shared: &Shared, source: u64, new: pb::SnapshotRow) -> Result<u64, Stop> {
-    let silent = match guard!(CLONE_OVERTAKES_SLOW_MOUNT, true) {
-        true => flush_mounts_patiently(shared, source).await?,
-        false => flush_mounts(shared, source).await?,
-    };
+async fn take_snapshot(shared: &Shared, source: u64, clone: u64) -> Result<u64, Stop> {
+    let mut silent = flush_mounts(shared, source).await?;
+    if guard!(CLONE_OVERTAKES_SLOW_MOUNT, !silent.is_empty()) {
+        step_aside(shared, clone);
+        // A mount whose session has expired meanwhile is asked no more, and must still be named.
+        let asked = writers(shared, source).map_err(shared.stops())?;
+        silent.retain(|host| !asked.iter().any(|(_, live)| live == host));
+        silent.extend(flush_mounts_patiently(shared, source).await?);
+    }
+
+    let name = mooseng_namespace::snapshot_for(clone);
+    let new = pb::SnapshotRow { name, nonce: clone, ..Default::default() };
     let id = snapshots::commit(shared, source, pb::snapshot_cmd::Kind::Take(new)).await??;
 
     if !silent.is_empty() {
-        let hosts = silent.join(", ");
-        let text =
-            format!("the clone of a volume may lack the latest changes of the mounts on {hosts}");
+        let path = path_of(&shared.raft.view(), InodeId(clone)).map_err(shared.stops())?;
+        let text = format!(
+            "the clone {} may lack the latest changes of the mounts on {}",
+            String::from_utf8_lossy(&path),
+            silent.join(", ")
+        );
         shared.monitor.happened("clone_lacks_changes", pb::Severity::Warning, &text);
     }
     Ok(id)
@@ -148,12 +159,7 @@ impl Walk<'_, '_> {
         let shared = self.session.shared;
         let inode = self.volume;
         if self.filling.snapshot == 0 {
-            let new = pb::SnapshotRow {
-                name: mooseng_namespace::snapshot_for(inode),
-                nonce: inode,
-                ..Default::default()
-            };
-            let id = take_snapshot(shared, source, new).await?;
+            let id = take_snapshot(shared, source, inode).await?;
             // The snapshot of a volume that is being removed lacks files.
             refuse_if(row_of(shared, source)?.is_none_or(|row| row.stage != 0), Errno::ESTALE)?;
             self.filling.snapshot = id;

@@ -20,6 +20,8 @@ use std::time::Duration;
 
 /// Most volumes of one stage on which the leader works at once.
 const AT_ONCE: usize = 8;
+/// Most clones that wait for a silent mount without counting among those.
+const WAITING_MAX: usize = 64;
 /// After this time the leader looks again at a volume whose work has stopped.
 const REST: Duration = Duration::from_secs(2);
 /// So many entries of a directory are read and changed together.
@@ -51,6 +53,15 @@ pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
         }
     }
     Ok(())
+}
+
+/// Lets another volume have the turn of this clone, which waits for a silent mount. Its task then counts
+/// as one of a ready volume, which has no other work.
+fn step_aside(shared: &Shared, volume: u64) {
+    let (running, _) = &mut *shared.volume_work.0.lock();
+    if running.values().filter(|stage| **stage == VolumeStage::Ready).count() < WAITING_MAX {
+        running.insert(InodeId(volume), VolumeStage::Ready);
+    }
 }
 
 /// [`step`] after a change of this volume.

@@ -126,6 +126,7 @@ async fn undo_after(
                 Tenant::start(stage.clone(), machine.context, machine.config, &cache).await;
             calm(tenant.mount.mkdir(HOME).await);
             calm(tenant.mount.mkdir(&format!("{HOME}/d")).await);
+            calm(tenant.mount.process().chmod(&format!("{HOME}/d"), 0o750).await);
             let file = calm(tenant.mount.open(&format!("{HOME}/file"), O_RDWR | O_CREAT).await);
             calm(tenant.mount.close(file).await);
 
@@ -152,17 +153,24 @@ async fn changed_modes(seed: u64) {
     .await;
 }
 
-/// O23: the directory keeps its default ACL, so that new files stay private.
+/// O23: a directory keeps a tighter default ACL, so that new files stay private. A private directory
+/// loses one that only lets a user in.
 async fn tightened_default_acl(seed: u64) {
     undo_after(seed, async |tenant, _| {
         let private = acl_with_user(0o700, 1000);
         calm(tenant.mount.set_xattr(HOME, ACLS[1], &private).await);
+
+        let shared = format!("{HOME}/d");
+        calm(tenant.mount.set_xattr(&shared, ACLS[1], &acl_with_user(0o750, 1000)).await);
 
         let asked = snapshots::Asked { deletes: false, reopens: false, is_dry: false };
         let undo = move || snapshots::undo(Path::new(HOME), "s1", asked).map(drop);
         tenant.mount.process().run(true, undo).await.0.expect("no fault strikes");
         if calm(tenant.mount.xattr(HOME, ACLS[1]).await) != Some(private) {
             violation(Oracle::History, "`undo` has removed a tighter default ACL");
+        }
+        if calm(tenant.mount.xattr(&shared, ACLS[1]).await).is_some() {
+            violation(Oracle::History, "`undo` has kept a wider default ACL");
         }
     })
     .await;

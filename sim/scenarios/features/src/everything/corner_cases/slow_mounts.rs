@@ -121,7 +121,8 @@ async fn quota(seed: u64) {
     ask_during_silence(&day, Call::Quota(request)).await;
     program.ends(CONVERGED, "the mount does not sync").await;
 
-    within("ms until a quota was strict", Duration::from_secs(10), trace::now_ns(), || {
+    let bound = day.world.limits().session_ttl + Duration::from_secs(10);
+    within("ms until a quota was strict", bound, trace::now_ns(), || {
         let row = account(&day.cluster.leader_view(&day.world)?, 0).expect("tables");
         if row.lenient { Err("the quota is still lenient".to_owned()) } else { Ok(()) }
     })
