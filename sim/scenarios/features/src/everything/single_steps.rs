@@ -126,6 +126,7 @@ async fn undo_after(
                 Tenant::start(stage.clone(), machine.context, machine.config, &cache).await;
             calm(tenant.mount.mkdir(HOME).await);
             calm(tenant.mount.mkdir(&format!("{HOME}/d")).await);
+            calm(tenant.mount.process().chmod(HOME, 0o755).await);
             calm(tenant.mount.process().chmod(&format!("{HOME}/d"), 0o750).await);
             let file = calm(tenant.mount.open(&format!("{HOME}/file"), O_RDWR | O_CREAT).await);
             calm(tenant.mount.close(file).await);
