@@ -111,7 +111,7 @@ pub(super) async fn allow_acls(
 }
 
 /// The path of a directory at which a mount begins. With `subdir=` that is no volume.
-pub(crate) fn path_of(view: &View, mut dir: InodeId) -> Result<Vec<u8>, TableError> {
+pub(super) fn path_of(view: &View, mut dir: InodeId) -> Result<Vec<u8>, TableError> {
     let mut below = Vec::new();
     while dir > ROOT {
         if let Some(volume) = view.get::<Volumes>(&dir)? {

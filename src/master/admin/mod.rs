@@ -11,7 +11,7 @@ mod callers;
 mod chunkservers;
 mod classes;
 mod drains;
-pub(crate) mod exports;
+mod exports;
 mod failure;
 mod feeds;
 mod files;

@@ -188,7 +188,7 @@ fn unused_private_keys_are_bounded_and_go_with_their_bucket() {
 /// A gateway of 0.5.0 names no key, so the masters cannot tell that the new object is not due.
 #[test]
 fn the_expiry_of_an_older_gateway_spares_a_replaced_object() {
-    let mut rig = Rig::production();
+    let mut rig = Rig::production().upgraded(RULES_0_6);
     let expiry = |rig: &Rig, inode| {
         Op::Object(pb::ObjectOp {
             parent: ROOT,

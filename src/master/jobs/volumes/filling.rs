@@ -9,7 +9,6 @@
 
 use super::{Entries, PAGE, ask, row_of, set_stage, step_aside};
 use crate::Shared;
-use crate::admin::exports::path_of;
 use crate::jobs::snapshots;
 use crate::leadership::refusal;
 use crate::mounts::flushes::{flush_mounts, flush_mounts_patiently, writers};
@@ -111,7 +110,7 @@ async fn take_snapshot(shared: &Shared, source: u64, clone: u64) -> Result<u64, 
     let id = snapshots::commit(shared, source, pb::snapshot_cmd::Kind::Take(new)).await??;
 
     if !silent.is_empty() {
-        let path = path_of(&shared.raft.view(), InodeId(clone)).map_err(shared.stops())?;
+        let path = row_of(shared, clone)?.unwrap_or_default().path;
         let text = format!(
             "the clone {} may lack the latest changes of the mounts on {}",
             String::from_utf8_lossy(&path),
