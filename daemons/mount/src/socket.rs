@@ -36,6 +36,46 @@ pub fn listen(path: &std::path::Path) -> io::Result<tokio::net::UnixListener> {
     tokio::net::UnixListener::bind(path)
 }
 
+/// A listening socket that removes its name when it is dropped, unless another socket has taken that.
+///
+/// The kernel gives the device number of a mount that has ended to the next one, whose process may
+/// listen before the old process exits.
+pub struct NamedListener {
+    pub listener: tokio::net::UnixListener,
+    path: PathBuf,
+    /// No other file gets this inode number while the socket is open.
+    inode: u64,
+}
+
+impl NamedListener {
+    /// Listens in place of the socket that is there.
+    pub fn bind(path: PathBuf) -> io::Result<NamedListener> {
+        let _names = lock_directory(&path)?;
+        let listener = listen(&path)?;
+        Ok(NamedListener { listener, inode: inode_of(&path)?, path })
+    }
+}
+
+impl Drop for NamedListener {
+    fn drop(&mut self) {
+        let _names = lock_directory(&self.path);
+        if inode_of(&self.path).is_ok_and(|inode| inode == self.inode) {
+            let _ = std::fs::remove_file(&self.path);
+        }
+    }
+}
+
+fn inode_of(path: &std::path::Path) -> io::Result<u64> {
+    std::fs::symlink_metadata(path).map(|it| std::os::unix::fs::MetadataExt::ino(&it))
+}
+
+/// Keeps other processes from replacing a socket beside this path, until the file is dropped.
+fn lock_directory(path: &std::path::Path) -> io::Result<std::fs::File> {
+    let dir = std::fs::File::open(path.parent().ok_or(io::ErrorKind::InvalidInput)?)?;
+    dir.lock()?;
+    Ok(dir)
+}
+
 /// The next connection, for calls that block.
 pub async fn accept(listener: &tokio::net::UnixListener) -> UnixStream {
     let mut backoff = Backoff::constant(Duration::from_millis(100));
@@ -105,5 +145,25 @@ impl Greeted {
         }
         // A successor that gave up could miss the handover, which has its own deadline.
         stream.set_read_timeout(None).map(|()| Greeted { greeting, device })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_ended_mount_leaves_the_socket_of_the_next_one() {
+        let dir = std::env::temp_dir().join(format!("mooseng-sockets-{}", std::process::id()));
+        std::fs::create_dir_all(&dir).unwrap();
+        let path = dir.join("0:50.socket");
+
+        let ended = NamedListener::bind(path.clone()).unwrap();
+        let next = NamedListener::bind(path.clone()).unwrap();
+        drop(ended);
+        UnixStream::connect(&path).unwrap();
+
+        drop(next);
+        std::fs::remove_dir(&dir).unwrap();
     }
 }

@@ -165,7 +165,7 @@ pub(super) enum Left {
 
 /// The socket of this process's mount. It is removed when this value is dropped.
 pub(super) struct Door {
-    listener: Option<(tokio::net::UnixListener, PathBuf)>,
+    listener: Option<socket::NamedListener>,
     crashes: u32,
     /// The directory in which this process has started; `None` if its parent would take its end for
     /// that of the mount.
@@ -181,8 +181,7 @@ impl Door {
         started_in: Option<PathBuf>,
         views: Option<PathBuf>,
     ) -> Door {
-        let listener =
-            socket::path(&mounted.device()).and_then(|path| Ok((socket::listen(&path)?, path)));
+        let listener = socket::path(&mounted.device()).and_then(socket::NamedListener::bind);
         let listener = listener.inspect_err(
             |error| tracing::info!(%error, "this mount cannot be upgraded without an unmount"),
         );
@@ -195,7 +194,7 @@ impl Door {
         loop {
             tokio::select! {
                 ended = mounted.ended() => return ended.map(|()| Left::Unmounted),
-                Some(stream) = async { Some(socket::accept(&self.listener.as_ref()?.0).await) } => {
+                Some(stream) = async { Some(socket::accept(&self.listener.as_ref()?.listener).await) } => {
                     let Ok((greeting, device)) = mounted.greeting() else { continue };
                     let greeted = Greeted { greeting: Greeting { crashes: self.crashes, ..greeting }, device };
                     visitors.spawn_blocking(move || greet(greeted, stream));
@@ -237,12 +236,6 @@ impl Door {
                 format!("cannot upgrade: {error}\n").as_bytes(),
             )),
         }
-    }
-}
-
-impl Drop for Door {
-    fn drop(&mut self) {
-        self.listener.iter().for_each(|(_, path)| drop(std::fs::remove_file(path)));
     }
 }
 
