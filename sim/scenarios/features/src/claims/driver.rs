@@ -84,7 +84,7 @@ impl Claims {
     }
 }
 
-pub(super) fn clone_of(path: &str, snapshot: Option<&String>) -> pb::NewVolume {
+pub(crate) fn clone_of(path: &str, snapshot: Option<&String>) -> pb::NewVolume {
     let name = snapshot.cloned().unwrap_or_default().into();
     pb::NewVolume {
         source: Some(pb::Descent { path: path.to_owned().into(), name, ..Default::default() }),

@@ -16,6 +16,8 @@ mod pod;
 mod set_back;
 mod slow_clones;
 
+pub(crate) use driver::clone_of;
+
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::{
     self, Credential, VolumeStage, access_request, admin_call::Call, snapshot_cmd,
@@ -122,7 +124,7 @@ fn claims(now: &Moment) -> Vec<Claim> {
     all.map(claim).collect()
 }
 
-fn about_volume(path: &str, kind: Kind) -> Call {
+pub(crate) fn about_volume(path: &str, kind: Kind) -> Call {
     Call::Volume(pb::VolumeRequest {
         path: path.to_owned().into(),
         kind: Some(kind),

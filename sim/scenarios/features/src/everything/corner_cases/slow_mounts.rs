@@ -2,6 +2,8 @@
 //!
 //! Checked: what each function says. Not checked: a mount whose session expires meanwhile (`mounts`).
 
+use super::begin_with_identity;
+use crate::claims::{about_volume, clone_of};
 use crate::everything::coincidences::{self, ARRANGED};
 use crate::everything::mount::Mount;
 use bytes::Bytes;
@@ -10,13 +12,10 @@ use mooseng_core::pb::{self, admin_call::Call, volume_request::Kind};
 use mooseng_namespace::account;
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine, silence_client};
 use mooseng_sim_support::files::calm;
-use mooseng_sim_support::strikes::masters_know_rules;
-use mooseng_sim_world::cluster::administrator::Administrator;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::{O_CREAT, O_RDWR};
 use mooseng_sim_world::oracles::liveness::{CONVERGED, within};
 use mooseng_sim_world::scenario::Scenario;
-use mooseng_sim_world::world::newcomers::Identified;
 use mooseng_sim_world::{stats, trace};
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,19 +52,11 @@ const SILENCED: u8 = 2;
 const CLOSED: u8 = 3;
 const RECONNECTED: u8 = 4;
 
-fn create_volume(path: &'static str, new: pb::NewVolume) -> Call {
-    let kind = Some(Kind::Create(new));
-    Call::Volume(pb::VolumeRequest { path: path.into(), kind, ..Default::default() })
-}
-
 /// Forms a cluster with a volume. Its sessions outlast the [`SILENCE`].
 async fn begin(seed: u64) -> Day {
-    let day = CalmDay::new(seed).production_limits().prepare();
-    Administrator::of(&day.world, &day.cluster, Identified::FromTheStart);
-    day.form().await;
-    masters_know_rules(&day).await;
+    let (day, _) = begin_with_identity(CalmDay::new(seed).production_limits()).await;
 
-    let creation = create_volume(VOLUME, Default::default());
+    let creation = about_volume(VOLUME, Kind::Create(Default::default()));
     day.cluster.ask(&day.world, creation).await.expect("a leader");
     day
 }
@@ -143,9 +134,7 @@ async fn clone(seed: u64) {
         }
     });
 
-    let source = Some(pb::Descent { path: VOLUME.into(), ..Default::default() });
-    let new = pb::NewVolume { source, ..Default::default() };
-    ask_during_silence(&day, create_volume("/clone", new)).await;
+    ask_during_silence(&day, about_volume("/clone", Kind::Create(clone_of(VOLUME, None)))).await;
     program.ends(CONVERGED, "the clone is not read").await;
     stats::count(ARRANGED);
 }
