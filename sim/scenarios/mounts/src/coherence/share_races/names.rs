@@ -5,7 +5,7 @@ use mooseng_core::errno::Errno;
 use mooseng_sim_support::calm_day::{Machine, silence};
 use mooseng_sim_support::files::calm;
 use mooseng_sim_world::failure::{Oracle, stuck};
-use mooseng_sim_world::kernel::{Fd, Kernel, O_RDONLY, O_WRONLY};
+use mooseng_sim_world::kernel::{Fd, Kernel, O_CREAT, O_RDONLY, O_WRONLY};
 use mooseng_sim_world::rng::Ratio;
 use mooseng_sim_world::{plan, trace};
 use std::sync::atomic::Ordering::Relaxed;
@@ -233,7 +233,14 @@ async fn looked_up_during_lease(s: &mut Stage) {
 /// An earlier change has ended B's share of the directory's state, but not of its names.
 async fn renamed_under_lease(s: &mut Stage) {
     s.begin("renamed under a lease").await;
+    // The rename of a synced file would wait for the masters, and so for B's notice.
+    s.a(async |a| {
+        let fd = calm(a.p.open("unsynced", O_WRONLY | O_CREAT).await);
+        calm(a.p.close(fd).await);
+    })
+    .await;
     furnish(s).await;
+    s.b(async |b| _ = b.mode("unsynced").await).await;
     s.a(async |a| {
         calm(a.p.mkdir("new").await);
         asks_for_lease(a).await;
@@ -247,8 +254,8 @@ async fn renamed_under_lease(s: &mut Stage) {
         b.world.no_holes();
     };
     s.b(loses_watch).await;
-    s.a(async |a| calm(a.p.rename("a", "c").await)).await;
-    s.b(async |b| misses(b, "a").await).await;
+    s.a(async |a| calm(a.p.rename("unsynced", "c").await)).await;
+    s.b(async |b| misses(b, "unsynced").await).await;
 }
 
 async fn cut_off(s: &mut Stage) {
