@@ -84,11 +84,14 @@ fn has_fewer_callers(one: &pb::Fitness, other: &pb::Fitness) -> bool {
 }
 
 /// In what `other` is known to be better off than `own`. A lesser advantage does not count while `other`
-/// may still turn out to be cut off.
+/// may still turn out to be cut off, and a faster disk does not while it may be slowing down too.
 fn advantage(other: &pb::Fitness, own: &pb::Fitness) -> Option<Aspect> {
     let (order, aspect) = compare(other, own)?;
     let is_doubtful = aspect > Aspect::Reach && may_be_reached_less(other, own);
-    (order.is_gt() && !is_doubtful).then_some(aspect)
+    let is_fading = aspect == Aspect::Disk
+        && !is_much_slower(sync_time(own), Duration::from_micros(other.next_sync_us));
+    (order.is_gt() && !is_doubtful && !guard!(LEADER_YIELDS_TO_SLOWING_DISK, is_fading))
+        .then_some(aspect)
 }
 
 /// Whether the syncs of `one` are much slower than those of `other`.
@@ -165,12 +168,14 @@ impl Core {
         let pace = &self.log.pace;
         // A sync that never ends has no time yet. In a shortage the log waits, and not the disk.
         let hung = pace.busy_for().filter(|time| *time >= HUNG_SYNC && shortage.is_none());
+        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         pb::Fitness {
             tables: self.shared.integrity.state().into(),
             room: self.space.room().into(),
             spare_bytes: self.space.spare_bytes(),
-            sync_us: u64::try_from(hung.unwrap_or(pace.usual()).as_micros()).unwrap_or(u64::MAX),
-            worst_sync_us: u64::try_from(pace.worst().as_micros()).unwrap_or(u64::MAX),
+            sync_us: micros(hung.unwrap_or(pace.usual())),
+            worst_sync_us: micros(pace.worst()),
+            next_sync_us: micros(pace.expected()),
             lacks_descriptors: shortage == Some(Shortage::Descriptors)
                 || self.peers.fitnesses.refuses_connections.load(atomic::Ordering::Relaxed),
             drops_large_packets: self.peers.reach.is_unfit(),

@@ -115,6 +115,8 @@ async fn hand_over(core: &Core, near: &[u64]) {
     let pause = core.limits.election_min + syncs;
     let poll = core.limits.heartbeat / 10;
     let term = core.term();
+    let is_fitter = |id: u64| core.fitter_masters().iter().any(|(_, node)| node.0 == id);
+    let were_fitter = Vec::from_iter(near.iter().copied().filter(|id| is_fitter(*id)));
     // With all slots taken no entry is in flight, and proposals wait.
     let slots = tokio::time::timeout(pause, core.slots.acquire_many(IN_FLIGHT_MAX)).await;
     let Ok(Ok(_slots)) = slots else { return };
@@ -127,6 +129,12 @@ async fn hand_over(core: &Core, near: &[u64]) {
             None => tokio::time::sleep(poll).await,
         }
     };
+    // Only now has the follower synced the last entry, and shown how fast its disk is.
+    let has_declined = core.is_less_fit(node) || (were_fitter.contains(&node) && !is_fitter(node));
+    if guard!(HANDOVER_BY_OLD_FITNESS, has_declined) {
+        return;
+    }
+
     // The follower stands in spite of its promise, and the call may reach it at any later time
     // (invariant L1).
     core.peers.contact.renounce(term.0);

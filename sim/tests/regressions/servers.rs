@@ -63,6 +63,10 @@ pub const ALL: &[Regression] = regressions! {
         Bug("SCARCE_KIND_KEEPS_SHARDS_TOGETHER");
     a_removed_leader_changes_no_members in removed_leader:
         Bug("REMOVED_LEADER_CHANGES_MEMBERS");
+    a_leader_stays_when_all_disks_slow_down in disks_slow_in_turn:
+        Bug("LEADER_YIELDS_TO_SLOWING_DISK");
+    a_resting_master_hands_over_for_a_new_fault in fault_during_rest:
+        Bug("REST_HIDES_NEW_FAULT");
     two_removals_at_once_leave_a_majority in rival_removals:
         Bug("REMOVAL_CHECKED_TOO_EARLY");
     no_shard_of_a_busy_server_is_computed_from_a_stopped_one in two_slow_servers:

@@ -2,8 +2,8 @@
 //!
 //! If its disk is nearly full, it does so at once. Until that has failed, mounts wait instead of
 //! getting ENOSPC, and history does not give way. Any other difference must last for a moment, and a
-//! master that has handed over for one rests: meanwhile it does not do so again, and the order of the
-//! regions does not make it the leader.
+//! master that has handed over for one rests: meanwhile it does not do so again for the same reason, and
+//! the order of the regions does not make it the leader.
 
 use super::survey::survey;
 use crate::Shared;
@@ -12,6 +12,7 @@ use mooseng_core::seam::{self, Mono};
 use mooseng_core::{guard, mark};
 use mooseng_raft::Aspect;
 use mooseng_wire::{Refusal, RefusalCode};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,12 +43,19 @@ pub(crate) struct Outdone {
 pub(crate) struct Rest {
     until: Mono,
     handovers: u32,
+    /// Why the master has handed over during this rest, or to begin it.
+    reasons: BTreeSet<Aspect>,
 }
 
 impl Rest {
     /// Returns when the rest ends.
-    fn begin(&mut self) -> Mono {
+    fn begin(&mut self, reason: Aspect) -> Mono {
         let now = seam::now();
+        if now >= self.until {
+            self.reasons.clear();
+        }
+        self.reasons.insert(reason);
+
         let longest = REST * (1 << REST_DOUBLINGS_MAX);
         if now.since(self.until) > longest {
             self.handovers = 0;
@@ -55,6 +63,12 @@ impl Rest {
         self.until = now + REST * (1 << self.handovers.min(REST_DOUBLINGS_MAX));
         self.handovers += 1;
         self.until
+    }
+
+    /// Whether the master rests from handovers for this reason.
+    fn covers(&self, reason: Aspect) -> bool {
+        let is_new = guard!(REST_HIDES_NEW_FAULT, !self.reasons.contains(&reason));
+        seam::now() < self.until && !is_new
     }
 }
 
@@ -77,17 +91,20 @@ fn watch_fitness(shared: &Arc<Shared>) {
     let leads = guard!(UNFIT_LEADER_KEEPS_LEADING, shared.raft.is_leader_ready());
     fitter.retain(|(aspect, _)| leads && *aspect != Aspect::Room);
     let now = seam::now();
-    let is_resting = guard!(LEADERSHIP_FLAPS, shared.raft.fitness().is_resting)
-        && !fitter.iter().any(|(_, node)| is_far_ahead(shared, *node));
+    let is_resting = |(aspect, node): &(Aspect, NodeId)| {
+        let rests = guard!(LEADERSHIP_FLAPS, shared.rest.lock().covers(*aspect));
+        rests && !is_far_ahead(shared, *node)
+    };
+    let successors = Vec::from_iter(fitter.iter().copied().filter(|it| !is_resting(it)));
 
     let outdone = &mut shared.leader_state().outdone;
     let is_outreached = fitter.iter().any(|(aspect, _)| *aspect == Aspect::Reach);
     outdone.in_reach_since = is_outreached.then(|| outdone.in_reach_since.unwrap_or(now));
     outdone.since = (!fitter.is_empty()).then(|| outdone.since.unwrap_or(now));
     let has_lasted = outdone.since.is_some_and(|since| now.since(since) >= OUTDONE_FOR);
-    if has_lasted && !is_resting && now >= outdone.next_attempt {
+    if has_lasted && !successors.is_empty() && now >= outdone.next_attempt {
         outdone.next_attempt = now + ATTEMPT_EVERY;
-        seam::spawn(hand_over(shared.clone(), fitter));
+        seam::spawn(hand_over(shared.clone(), successors));
     }
 }
 
@@ -103,6 +120,10 @@ async fn hand_over(shared: Arc<Shared>, fitter: Vec<(Aspect, NodeId)>) {
     // Those with a right clock are asked first.
     let rounds = [false, true].into_iter().flat_map(|any| fitter.iter().map(move |it| (any, *it)));
     for (takes_any_clock, (aspect, node)) in Vec::from_iter(rounds) {
+        // An earlier attempt may have taken seconds.
+        if !shared.raft.fitter_masters().iter().any(|(_, fitter)| *fitter == node) {
+            continue;
+        }
         let asked = match guard!(WRONG_CLOCKS_KEEP_UNFIT_LEADER, takes_any_clock) {
             true => shared.raft.hand_over_at_any_clock(node).await,
             false => shared.raft.hand_over(node).await,
@@ -111,7 +132,7 @@ async fn hand_over(shared: Arc<Shared>, fitter: Vec<(Aspect, NodeId)>) {
         tracing::warn!(%node, ?aspect, done, "a master that is better off than this leader is asked to lead");
         if done {
             mark!("master: an unfit leader hands over");
-            shared.raft.rest_until(shared.rest.lock().begin());
+            shared.raft.rest_until(shared.rest.lock().begin(aspect));
             return;
         }
     }

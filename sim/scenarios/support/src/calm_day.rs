@@ -7,9 +7,10 @@ use mooseng_sim_world::cluster::full::Cluster;
 use mooseng_sim_world::cluster::mounts::{Errand, connect, errand, upgrade};
 use mooseng_sim_world::failure::{Oracle, stuck};
 use mooseng_sim_world::kernel::Kernel;
-use mooseng_sim_world::oracles::liveness::{CONVERGED, reaches};
+use mooseng_sim_world::oracles::liveness::{CONVERGED, reaches, within};
 use mooseng_sim_world::plan::{self, FaultClass};
 use mooseng_sim_world::rng::{Ratio, Rng};
+use mooseng_sim_world::trace;
 use mooseng_sim_world::world::regions::Distances;
 use mooseng_sim_world::world::{NetOptions, NodeContext, Options, Role, World};
 use std::sync::Arc;
@@ -243,6 +244,26 @@ impl Day {
         let mut others = self.world.names(Role::Master);
         others.retain(|name| Some(name) != leader.as_ref());
         others
+    }
+
+    /// O7: makes `successor` the leader. The clocks must agree, and the network must be fast.
+    pub async fn hand_over(&self, successor: &str) {
+        let Day { world, cluster, .. } = self;
+        // The leader hands over only to a follower whose clock and log it knows.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let leader = self.leader().await;
+        if leader == successor {
+            return;
+        }
+
+        let from = cluster.get(&leader).expect("the leader runs");
+        let to = cluster.get(successor).expect("the successor runs");
+        let node = to.node();
+        let began = trace::now_ns();
+        world.run_on(&leader, async move { from.hand_over(node).await }).await;
+
+        let leads = || to.is_leader().then_some(()).ok_or(format!("{successor} does not lead"));
+        within("ms until the chosen master led", world.limits().election_max, began, leads).await;
     }
 
     /// Kills the processes of these machines, unless the run leaves kills out.

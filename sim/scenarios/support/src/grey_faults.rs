@@ -32,6 +32,8 @@ pub const SURVIVED: &str = "grey faults survived";
 const SERVED: Duration = Duration::from_secs(20);
 /// A failover takes at most so many syncs until a mount is served.
 const FAILOVER_SYNCS: u32 = 25;
+/// No faster sync is a reason to hand over.
+const NOTICEABLE_SYNC_US: u64 = 50_000;
 /// What the disks of full followers have free at first, bytes.
 const ROOM_BYTES: u64 = 1 << 20;
 /// Most files that are made to fill that room.
@@ -281,6 +283,12 @@ impl Witness {
     }
 
     async fn slow_leader(&self, leader: &str, rng: &mut Rng) {
+        // A master that has just handed over because of its disk does not do so again.
+        let may_rest = |own: pb::Fitness| own.is_resting && own.worst_sync_us >= NOTICEABLE_SYNC_US;
+        if may_rest(self.node(leader).fitness()) {
+            return;
+        }
+
         let sync_ms = *rng.pick(&[100, 200, 400]);
         self.set_faults(leader, |faults| faults.sync_ms = sync_ms);
         self.is_replaced(leader).await;

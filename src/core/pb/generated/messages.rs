@@ -26,6 +26,9 @@ pub struct Fitness {
     /// the longest sync of the last minute or two
     #[prost(uint64, tag = "9")]
     pub worst_sync_us: u64,
+    /// the last sync, or the present one if that has already taken longer
+    #[prost(uint64, tag = "10")]
+    pub next_sync_us: u64,
 }
 /// The processes that have reached a master in the last few seconds.
 #[allow(clippy::all)]

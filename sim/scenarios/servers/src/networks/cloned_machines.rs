@@ -9,7 +9,6 @@
 //! reaches no daemon of the cluster.
 
 use super::address_changes::{self, FOLLOWED};
-use crate::raft::handovers::hand_over;
 use mooseng_sim_support::calm_day::{CalmDay, Day};
 use mooseng_sim_support::files::{MADE, READ, REPAIRED, make, makes_and_reads};
 use mooseng_sim_world::failure::{Oracle, violation};
@@ -126,7 +125,7 @@ async fn old_copy_waits(day: &Day, original: &str, clone: &str, leader: Leader) 
     let world = &day.world;
     let arrange_leader = async || {
         if leader == Leader::Original {
-            hand_over(day, original).await;
+            day.hand_over(original).await;
         }
     };
 

@@ -36,6 +36,22 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
+pub const DISKS_SLOW_IN_TURN: Scenario = Scenario {
+    name: "disks_slow_in_turn",
+    about: "the follower's disk becomes as slow as the leader's a moment later: the leader stays",
+    seeds: 2,
+    run: |seed| Box::pin(disks_slow_in_turn(seed)),
+    ..SCENARIO
+};
+
+pub const FAULT_DURING_REST: Scenario = Scenario {
+    name: "fault_during_rest",
+    about: "a master that has handed over leads again, and has another fault: it hands over again",
+    seeds: 2,
+    run: |seed| Box::pin(fault_during_rest(seed)),
+    ..SCENARIO
+};
+
 const FAULTS: usize = GreyFault::GENTLE.len() + GreyFault::HARSH.len();
 const CASES: u64 = FAULTS as u64 + 4;
 
@@ -76,6 +92,57 @@ async fn run(seed: u64) {
         }
     }
     day.cluster.converge(&day.world).await;
+}
+
+/// O7: an election on such disks would stop all reads for seconds, and gain nothing.
+async fn disks_slow_in_turn(seed: u64) {
+    const SYNC_MS: u64 = 2_000;
+    let day = CalmDay::new(seed).masters(2).chunkservers(2).clocks_off_ms(0).begin().await;
+    let witness = Witness::add(&day.world, &day.cluster, 1).await;
+    let leader = witness.leader().await;
+    let node = day.cluster.get(&leader).expect("the leader runs");
+
+    let strike = async {
+        witness.set_faults(&leader, |faults| faults.sync_ms = SYNC_MS);
+        while node.fitness().sync_us < SYNC_MS * 1_000 {
+            sleep(Duration::from_millis(1)).await;
+        }
+        witness.set_faults(&day.followers()[0], |faults| faults.sync_ms = SYNC_MS);
+
+        let term = node.term();
+        sleep(Duration::from_secs(20)).await;
+        if node.term() != term {
+            violation(
+                Oracle::Availability,
+                format!("{leader} has yielded to an equally slow disk"),
+            );
+        }
+    };
+    let write = async {
+        loop {
+            witness.is_served(CONVERGED, "on slow disks").await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = strike => stats::count(SURVIVED),
+        () = write => {}
+    }
+}
+
+async fn fault_during_rest(seed: u64) {
+    let plan = CalmDay::new(seed).masters(3).chunkservers(2).clocks_off_ms(0);
+    let day = plan.latency_us(100, 500).prepare();
+    Administrator::of(&day.world, &day.cluster, Identified::FromTheStart);
+    day.form().await;
+    let witness = Witness::add(&day.world, &day.cluster, 1).await;
+    let mut rng = day.world.rng("grey fault");
+    let leader = witness.leader().await;
+
+    witness.strike(GreyFault::IsolatedLeader, &mut rng).await;
+    sleep(day.world.limits().server_dead).await;
+    day.hand_over(&leader).await;
+    witness.strike(GreyFault::SlowLeader, &mut rng).await;
 }
 
 async fn short_visit(day: &Day, witness: &Witness) {

@@ -4,12 +4,10 @@
 //! Checked (O7): the chosen follower is the next leader, within one election timeout. Not checked:
 //! the reasons for a handover (`wrong_clock`, `region_order`).
 
-use mooseng_sim_support::calm_day::{CalmDay, Day};
-use mooseng_sim_world::oracles::liveness::within;
+use mooseng_sim_support::calm_day::CalmDay;
 use mooseng_sim_world::scenario::Scenario;
-use mooseng_sim_world::{stats, trace};
+use mooseng_sim_world::stats;
 use std::time::Duration;
-use tokio::time::sleep;
 
 pub const SCENARIO: Scenario = Scenario {
     name: "handovers",
@@ -29,27 +27,7 @@ async fn run(seed: u64) {
 
     for _ in 0..3 {
         let successor = rng.pick(&day.followers()).clone();
-        hand_over(&day, &successor).await;
+        day.hand_over(&successor).await;
         stats::count(HANDOVERS);
     }
-}
-
-/// O7: makes `successor` the leader. The clocks must agree, and the network must be fast.
-pub(crate) async fn hand_over(day: &Day, successor: &str) {
-    let Day { world, cluster, .. } = day;
-    // The leader hands over only to a follower whose clock and log it knows.
-    sleep(Duration::from_secs(2)).await;
-    let leader = day.leader().await;
-    if leader == successor {
-        return;
-    }
-
-    let from = cluster.get(&leader).expect("the leader runs");
-    let to = cluster.get(successor).expect("the successor runs");
-    let node = to.node();
-    let began = trace::now_ns();
-    world.run_on(&leader, async move { from.hand_over(node).await }).await;
-
-    let leads = || to.is_leader().then_some(()).ok_or(format!("{successor} does not lead"));
-    within("ms until the chosen master led", world.limits().election_max, began, leads).await;
 }

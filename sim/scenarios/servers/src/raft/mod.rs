@@ -4,7 +4,7 @@ mod deposed_leader;
 mod failover;
 mod founder_dies;
 mod grey_masters;
-pub(crate) mod handovers;
+mod handovers;
 mod leader_cut_off;
 mod leader_lease;
 mod membership_half_changed;
@@ -40,6 +40,8 @@ pub static SUBJECT: Subject = Subject {
         handovers::SCENARIO,
         rotten_last_entry::SCENARIO,
         grey_masters::SCENARIO,
+        grey_masters::DISKS_SLOW_IN_TURN,
+        grey_masters::FAULT_DURING_REST,
     ],
     planted: mutants::ALL,
     shares: &[failover::GAPS],

@@ -34,6 +34,12 @@ pub(super) const ALL: &[Planted] = planted! {
         "a master that has handed over does so again without a rest";
     UNEVEN_SYNCS_DEPOSE_LEADER in [grey_masters 13]:
         "a leader gives way at each slow sync, although the other disks stall as often";
+    LEADER_YIELDS_TO_SLOWING_DISK in [disks_slow_in_turn 2]:
+        "a slow leader hands over to a master whose disk has just become as slow";
+    HANDOVER_BY_OLD_FITNESS in [disks_slow_in_turn 2]:
+        "a leader completes a handover although its successor has meanwhile turned out no fitter";
+    REST_HIDES_NEW_FAULT in [fault_during_rest 2]:
+        "a master that has handed over for one fault keeps leading with another";
     WRONG_CLOCKS_KEEP_UNFIT_LEADER in [grey_masters 15]:
         "an unfit leader stays, because the clocks of the other masters are wrong";
     COMMAND_DEPOSES_LEADER in [grey_masters 13]:
