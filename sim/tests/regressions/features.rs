@@ -92,6 +92,10 @@ pub const ALL: &[Regression] = regressions! {
         Bug("QUOTA_OVERTAKES_SLOW_MOUNT");
     a_clone_waits_for_a_slow_mount in clone_beside_slow_mount:
         Bug("CLONE_OVERTAKES_SLOW_MOUNT");
+    a_clone_names_an_expired_mount_beside_a_live_one in clone_during_expiry:
+        Bug("CLONE_FORGETS_EXPIRED_MOUNT");
+    a_returning_leader_waits_anew_for_a_quota in quota_between_terms:
+        Bug("OLD_TERM_ENDS_LENIENCY");
     snapshots_share_their_wait_for_a_slow_mount in snapshots_beside_slow_mount:
         Arranged;
     a_successor_reports_an_earlier_failure in takeover_after_failure:

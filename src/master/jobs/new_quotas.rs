@@ -7,6 +7,7 @@ use crate::leadership::is_restoring;
 use crate::mounts::flushes::flush_mounts;
 use futures_util::{StreamExt, stream};
 use mooseng_core::errno::Errno;
+use mooseng_core::ids::Term;
 use mooseng_core::pb::{self, usage_cmd::Kind};
 use mooseng_core::seam::{self, Mono, Mutex};
 use mooseng_core::{guard, shrunk};
@@ -35,6 +36,15 @@ struct Changes {
     count: u64,
     /// The number of the latest change of each volume that this master has made lenient.
     latest: BTreeMap<u64, u64>,
+}
+
+/// Identifies the latest change of a quota.
+#[derive(Clone, Copy)]
+struct Version {
+    /// Another leader may have changed the quota between two terms of this master.
+    term: Term,
+    /// See [`Changes::latest`].
+    number: Option<u64>,
 }
 
 #[derive(Default)]
@@ -75,18 +85,21 @@ pub(crate) async fn enforce(shared: &Shared, volume: u64) -> Result<(), Refusal>
     end_leniency(shared, volume, change).await
 }
 
-async fn latest_change(shared: &Shared, volume: u64) -> Option<u64> {
-    shared.new_quotas.changes.lock().await.latest.get(&volume).copied()
+async fn latest_change(shared: &Shared, volume: u64) -> Version {
+    let term = shared.raft.term();
+    let number = shared.new_quotas.changes.lock().await.latest.get(&volume).copied();
+    Version { term, number }
 }
 
-/// Does nothing if there was another change after `flushed_for`, because that needs its own flush.
-async fn end_leniency(
-    shared: &Shared,
-    volume: u64,
-    flushed_for: Option<u64>,
-) -> Result<(), Refusal> {
+/// Does nothing if there may have been another change after `flushed_for`, because that needs its own
+/// flush.
+async fn end_leniency(shared: &Shared, volume: u64, flushed_for: Version) -> Result<(), Refusal> {
     let mut changes = shared.new_quotas.changes.lock().await;
-    if changes.latest.get(&volume).copied() == flushed_for {
+    if guard!(OLD_TERM_ENDS_LENIENCY, shared.raft.term() != flushed_for.term) {
+        return Ok(());
+    }
+
+    if changes.latest.get(&volume).copied() == flushed_for.number {
         usage::commit(shared, Kind::Limit(pb::LimitCmd { volume, ..Default::default() })).await?;
         changes.latest.remove(&volume);
     }
@@ -133,7 +146,7 @@ async fn enforce_all(shared: Arc<Shared>, volumes: Vec<u64>) {
     }
     tokio::time::sleep(shared.limits.session_ttl).await;
 
-    let enforce = |(volume, change): (u64, Option<u64>)| {
+    let enforce = |(volume, change): (u64, Version)| {
         let shared = shared.clone();
         async move {
             flush_mounts(&shared, volume).await?;

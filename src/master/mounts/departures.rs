@@ -4,7 +4,7 @@
 //! The leader does not ask whether the cluster needs this daemon. Any number of others may be stopping
 //! at the same moment.
 
-use super::flushes::{flush_sessions, writers};
+use super::flushes::{Mounts, flush_sessions, writers};
 use super::watch;
 use crate::Shared;
 use crate::leadership::must_lead;
@@ -64,7 +64,7 @@ pub(crate) fn depart(
     let mut mounts = writers(shared, 0).map_err(shared.stops())?;
     let mut leader = shared.leader_state();
     let heard_within = watch::period_max(&shared.limits);
-    mounts.retain(|(session, _)| leader.sessions.silence(*session) <= heard_within);
+    mounts.retain(|session, _| leader.sessions.silence(*session) <= heard_within);
 
     // The flush also makes each mount say whether its host is stopping, so it must not begin too early.
     let notice = if request.is_host_stopping { TOGETHER } else { Duration::ZERO };
@@ -77,7 +77,7 @@ pub(crate) fn depart(
         guard!(STOPPING_HOST_NOT_AWAITED, request.is_host_stopping)
             && departures.stopping.contains(session)
     };
-    let stopping = mounts.iter().filter(|(session, _)| is_stopping(session)).map(|(_, host)| host);
+    let stopping = mounts.iter().filter(|(session, _)| is_stopping(*session)).map(|(_, host)| host);
     let unfinished = flush.iter().flat_map(|flush| &flush.unfinished);
     let awaited = BTreeSet::from_iter(stopping.chain(unfinished).cloned());
     let may_stop = mounts.is_empty() || (flush.is_some() && awaited.is_empty());
@@ -90,7 +90,7 @@ pub(crate) fn depart(
     Ok(Outgoing::new::<calls::Depart>(&pb::DepartReply { may_stop, awaited }))
 }
 
-async fn flush_mounts(shared: Arc<Shared>, mounts: Vec<(SessionId, String)>) {
+async fn flush_mounts(shared: Arc<Shared>, mounts: Mounts) {
     let (began, term) = (seam::now(), shared.raft.term());
     let unfinished = flush_sessions(&shared, mounts).await;
 

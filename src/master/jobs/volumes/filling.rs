@@ -11,7 +11,7 @@ use super::{Entries, PAGE, ask, row_of, set_stage, step_aside};
 use crate::Shared;
 use crate::jobs::snapshots;
 use crate::leadership::refusal;
-use crate::mounts::flushes::{flush_mounts, flush_mounts_patiently, writers};
+use crate::mounts::flushes::flush_mounts_patiently;
 use crate::mounts::own_session::{OwnSession, Stop};
 use crate::mounts::space;
 use bytes::Bytes;
@@ -96,14 +96,7 @@ pub(super) async fn fill(session: &mut OwnSession<'_>, row: VolumeRow) -> Result
 /// Takes the snapshot for a clone. No caller would hear of a mount that has not flushed, so this waits
 /// as long as the mount's session lives, and then records an event.
 async fn take_snapshot(shared: &Shared, source: u64, clone: u64) -> Result<u64, Stop> {
-    let mut silent = flush_mounts(shared, source).await?;
-    if guard!(CLONE_OVERTAKES_SLOW_MOUNT, !silent.is_empty()) {
-        step_aside(shared, clone);
-        // A mount whose session has expired meanwhile is asked no more, and must still be named.
-        let asked = writers(shared, source).map_err(shared.stops())?;
-        silent.retain(|host| !asked.iter().any(|(_, live)| live == host));
-        silent.extend(flush_mounts_patiently(shared, source).await?);
-    }
+    let silent = flush_mounts_patiently(shared, source, || step_aside(shared, clone)).await?;
 
     let name = mooseng_namespace::snapshot_for(clone);
     let new = pb::SnapshotRow { name, nonce: clone, ..Default::default() };

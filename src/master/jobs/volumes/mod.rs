@@ -27,46 +27,66 @@ const REST: Duration = Duration::from_secs(2);
 /// So many entries of a directory are read and changed together.
 const PAGE: usize = 512;
 
-/// The volumes that have a task, with their stages, and those that rest, with the end of that.
+/// The leader's work on volumes.
 #[derive(Default)]
-pub(crate) struct Work(Mutex<(BTreeMap<InodeId, VolumeStage>, BTreeMap<InodeId, Mono>)>);
+pub(crate) struct Work(Mutex<Tasks>);
+
+#[derive(Default)]
+struct Tasks {
+    running: BTreeMap<InodeId, Task>,
+    /// The volumes whose work has stopped, with the time of the next attempt.
+    resting: BTreeMap<InodeId, Mono>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Task {
+    Works(VolumeStage),
+    /// A clone waits for a silent mount, and takes no other volume's turn.
+    WaitsForMount,
+}
+
+impl Tasks {
+    fn count(&self, task: Task) -> usize {
+        self.running.values().filter(|other| **other == task).count()
+    }
+}
 
 /// Starts the tasks that are due.
 pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
     let view = shared.raft.view();
     let now = seam::now();
-    let (running, resting) = &mut *shared.volume_work.0.lock();
-    resting.retain(|_, until| now < *until);
+    let mut tasks = shared.volume_work.0.lock();
+    tasks.resting.retain(|_, until| now < *until);
     for row in view.range::<Unready>(&InodeId(0), None) {
         let (id, _) = row?;
-        if running.contains_key(&id) || resting.contains_key(&id) || is_restoring(shared) {
+        if tasks.running.contains_key(&id)
+            || tasks.resting.contains_key(&id)
+            || is_restoring(shared)
+        {
             continue;
         }
         let row = view.get::<Volumes>(&id)?.unwrap_or_default();
         if !has_work(&view, &row)? {
-            resting.insert(id, now + REST);
-        } else if running.values().filter(|stage| **stage == row.stage()).count()
-            < shrunk!(AT_ONCE, 1)
-        {
-            running.insert(id, row.stage());
+            tasks.resting.insert(id, now + REST);
+        } else if tasks.count(Task::Works(row.stage())) < shrunk!(AT_ONCE, 1) {
+            tasks.running.insert(id, Task::Works(row.stage()));
             seam::spawn(run(shared.clone(), id));
         }
     }
     Ok(())
 }
 
-/// Lets another volume have the turn of this clone, which waits for a silent mount. Its task then counts
-/// as one of a ready volume, which has no other work.
+/// Lets another volume have the turn of this clone, which waits for a silent mount.
 fn step_aside(shared: &Shared, volume: u64) {
-    let (running, _) = &mut *shared.volume_work.0.lock();
-    if running.values().filter(|stage| **stage == VolumeStage::Ready).count() < WAITING_MAX {
-        running.insert(InodeId(volume), VolumeStage::Ready);
+    let mut tasks = shared.volume_work.0.lock();
+    if tasks.count(Task::WaitsForMount) < WAITING_MAX {
+        tasks.running.insert(InodeId(volume), Task::WaitsForMount);
     }
 }
 
 /// [`step`] after a change of this volume.
 pub(crate) fn hurry(shared: &Arc<Shared>, volume: u64) -> Result<(), TableError> {
-    shared.volume_work.0.lock().1.remove(&InodeId(volume));
+    shared.volume_work.0.lock().resting.remove(&InodeId(volume));
     step(shared)
 }
 
@@ -105,9 +125,9 @@ async fn run(shared: Arc<Shared>, id: InodeId) {
         mark!("work on a volume stopped");
         tracing::debug!(volume = %id, ?stop, "the work on a volume has stopped, and is tried again");
     }
-    let (running, resting) = &mut *shared.volume_work.0.lock();
-    running.remove(&id);
-    resting.insert(id, seam::now() + REST);
+    let mut tasks = shared.volume_work.0.lock();
+    tasks.running.remove(&id);
+    tasks.resting.insert(id, seam::now() + REST);
 }
 
 fn row_of(shared: &Shared, volume: u64) -> Result<Option<VolumeRow>, Stop> {

@@ -184,6 +184,10 @@ pub(super) const ALL: &[Planted] = planted! {
         "a new quota becomes strict although a mount has not flushed, and refuses its closed files";
     CLONE_OVERTAKES_SLOW_MOUNT in [clone_beside_slow_mount 2]:
         "the clone of a volume lacks the closed files of a mount that is silent for a few seconds";
+    CLONE_FORGETS_EXPIRED_MOUNT in [clone_during_expiry 2]:
+        "no event says that a clone lacks the changes of a mount whose session has expired";
+    OLD_TERM_ENDS_LENIENCY in [quota_between_terms 2]:
+        "a wait from an earlier term makes a quota strict that another leader has just changed";
     SUCCESSOR_FORGETS_FAILURES in [takeover_after_failure 2]:
         "an fsync after a takeover does not report a write-back that has failed before";
     SUCCESSOR_FORGETS_RESCUES in [takeover_beside_rescue 2]:

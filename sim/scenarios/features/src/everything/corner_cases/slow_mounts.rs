@@ -1,6 +1,6 @@
-//! A mount is silent for longer than the leader waits for a flush, but keeps its session.
+//! A mount is silent for longer than the leader waits for a flush.
 //!
-//! Checked: what each function says. Not checked: a mount whose session expires meanwhile (`mounts`).
+//! Checked: what each function says. Not checked: a snapshot while a session expires (`mounts`).
 
 use super::begin_with_identity;
 use crate::claims::{about_volume, clone_of};
@@ -10,13 +10,16 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use mooseng_core::pb::{self, admin_call::Call, volume_request::Kind};
 use mooseng_namespace::account;
+use mooseng_namespace::tables::Events;
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine, silence_client};
 use mooseng_sim_support::files::calm;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::{O_CREAT, O_RDWR};
 use mooseng_sim_world::oracles::liveness::{CONVERGED, within};
 use mooseng_sim_world::scenario::Scenario;
+use mooseng_sim_world::world::Options;
 use mooseng_sim_world::{stats, trace};
+use mooseng_tables::Read;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -32,6 +35,20 @@ pub const CLONE: Scenario = Scenario {
     name: "clone_beside_slow_mount",
     about: "a volume is cloned while a silent mount has closed files that the masters lack",
     run: |seed| Box::pin(clone(seed)),
+    ..coincidences::SCENARIO
+};
+
+pub const CLONE_DURING_EXPIRY: Scenario = Scenario {
+    name: "clone_during_expiry",
+    about: "a clone waits for two mounts of one host, and the session of one expires",
+    run: |seed| Box::pin(clone_during_expiry(seed)),
+    ..coincidences::SCENARIO
+};
+
+pub const QUOTA_BETWEEN_TERMS: Scenario = Scenario {
+    name: "quota_between_terms",
+    about: "a leader that waits to enforce a quota returns after another one has changed it",
+    run: |seed| Box::pin(quota_between_terms(seed)),
     ..coincidences::SCENARIO
 };
 
@@ -52,9 +69,14 @@ const SILENCED: u8 = 2;
 const CLOSED: u8 = 3;
 const RECONNECTED: u8 = 4;
 
-/// Forms a cluster with a volume. Its sessions outlast the [`SILENCE`].
-async fn begin(seed: u64) -> Day {
-    let (day, _) = begin_with_identity(CalmDay::new(seed).production_limits()).await;
+/// A day whose sessions outlast the [`SILENCE`].
+fn long_sessions(seed: u64) -> CalmDay {
+    CalmDay::new(seed).production_limits()
+}
+
+/// Forms a cluster with a volume.
+async fn begin(plan: CalmDay) -> Day {
+    let (day, _) = begin_with_identity(plan).await;
 
     let creation = about_volume(VOLUME, Kind::Create(Default::default()));
     day.cluster.ask(&day.world, creation).await.expect("a leader");
@@ -105,7 +127,7 @@ async fn ask_during_silence(day: &Day, call: Call) {
 
 /// O22: the quota loses no closed file, and becomes strict afterwards.
 async fn quota(seed: u64) {
-    let day = begin(seed).await;
+    let day = begin(long_sessions(seed)).await;
     let program = day.program(1, close_files);
 
     let request = pb::QuotaRequest { inodes: Some(6), ..Default::default() };
@@ -123,7 +145,7 @@ async fn quota(seed: u64) {
 
 /// O23: the clone has the files that were closed before the command.
 async fn clone(seed: u64) {
-    let day = begin(seed).await;
+    let day = begin(long_sessions(seed)).await;
     let program = day.program(1, |machine: Machine| async move {
         let mut mount = close_files(machine).await;
         sleep(Duration::from_secs(5)).await;
@@ -139,9 +161,66 @@ async fn clone(seed: u64) {
     stats::count(ARRANGED);
 }
 
+/// O22: the second quota stays lenient while the silent mount's session lives.
+async fn quota_between_terms(seed: u64) {
+    let day = begin(long_sessions(seed).masters(3).clocks_off_ms(0).latency_us(100, 500)).await;
+    let program = day.program(1, |machine: Machine| async move { machine.mount().await });
+    program.ends(CONVERGED, "no mount begins").await;
+    let set_beside_silent_mount = async |inodes| {
+        silence_client(&day.world);
+        let request = pb::QuotaRequest { inodes: Some(inodes), ..Default::default() };
+        day.cluster.ask(&day.world, Call::Quota(request)).await.expect("a leader");
+    };
+
+    let first_leader = day.leader().await;
+    set_beside_silent_mount(1_000).await;
+    day.world.no_holes();
+    sleep(day.world.limits().session_ttl - Duration::from_secs(30)).await;
+
+    day.hand_over(&day.followers()[0]).await;
+    sleep(Duration::from_secs(3)).await;
+    set_beside_silent_mount(6).await;
+    // Until then the silent mount makes this leader seem better connected than the others.
+    sleep(Duration::from_secs(10)).await;
+    day.hand_over(&first_leader).await;
+
+    sleep(Duration::from_secs(25)).await;
+    if !account(&day.cluster.calm_view(&day.world), 0).expect("tables").lenient {
+        violation(Oracle::Quotas, "a quota is strict before a live mount has heard of it");
+    }
+    stats::count(ARRANGED);
+}
+
+/// O23: an event says that the clone may lack the changes of the expired mount.
+async fn clone_during_expiry(seed: u64) {
+    let options = Options { monitored: true, ..CalmDay::new(seed).clients(2).options() };
+    let day = begin(CalmDay::of(options)).await;
+    for number in [1, 2] {
+        let program = day.program(number, |mut machine: Machine| async move {
+            "c1".clone_into(&mut machine.config.host);
+            machine.mount().await
+        });
+        program.ends(CONVERGED, "no mount begins").await;
+    }
+
+    silence_client(&day.world);
+    sleep(day.world.limits().session_ttl - Duration::from_secs(3)).await;
+    let creation = about_volume("/clone", Kind::Create(clone_of(VOLUME, None)));
+    day.cluster.ask(&day.world, creation).await.expect("a leader");
+
+    within("ms until a clone named a mount", CONVERGED, trace::now_ns(), || {
+        let view = day.cluster.leader_view(&day.world)?;
+        let mut problems = view.range::<Events>(&0, None).flatten().filter_map(|it| it.1.problem);
+        let is_named = problems.any(|problem| problem.check == "clone_lacks_changes");
+        is_named.then_some(()).ok_or("no event names the expired mount".to_owned())
+    })
+    .await;
+    stats::count(ARRANGED);
+}
+
 /// O7: the snapshots share one wait, and each names the mount.
 async fn snapshots(seed: u64) {
-    let day = begin(seed).await;
+    let day = begin(long_sessions(seed)).await;
     let program = day.program(1, |machine: Machine| async move { machine.mount().await });
     program.ends(CONVERGED, "no mount begins").await;
     silence_client(&day.world);
