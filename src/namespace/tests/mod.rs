@@ -11,6 +11,7 @@ mod leases;
 mod locks;
 mod monitor;
 mod rewrites;
+mod rights;
 mod room;
 mod rules;
 mod sessions;

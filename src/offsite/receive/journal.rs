@@ -143,3 +143,23 @@ fn read(path: &Path) -> Option<pb::Journal> {
     let bytes = file.read(0, found.size.min(JOURNAL_BYTES_MAX) as usize).ok()?;
     pb::Journal::decode_length_delimited(&bytes[..]).ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_from_before_a_reboot_stay_suspect_until_an_attempt_has_ended() {
+        let top = Entered::plain("/target".into());
+        let state = pb::Journal { boot: "first".to_owned(), began_ns: 7, ..Default::default() };
+        let mut journal = Journal { top, nonce: 1, state, is_resumed: true };
+        let after = |boot| Attempt { copy: 1, at: "", boot, overwrites: false };
+
+        assert_eq!(journal.begin(after("first")), Replacing::Nothing);
+        assert_eq!(journal.begin(after("second")), Replacing::RestoredSince(7));
+        assert_eq!(journal.begin(after("second")), Replacing::RestoredSince(7), "after a kill");
+
+        journal.state.has_ended = true;
+        assert_eq!(journal.begin(after("third")), Replacing::Nothing);
+    }
+}

@@ -11,6 +11,7 @@ mod membership_half_changed;
 mod mutants;
 mod rejoined_master_lost;
 mod removed_master;
+mod rotten_at_start;
 mod rotten_last_entry;
 mod small_raft;
 mod snapshot_catch_up;
@@ -38,6 +39,7 @@ pub static SUBJECT: Subject = Subject {
         upgrade::SCENARIO,
         leader_lease::SCENARIO,
         handovers::SCENARIO,
+        rotten_at_start::SCENARIO,
         rotten_last_entry::SCENARIO,
         grey_masters::SCENARIO,
         grey_masters::DISKS_SLOW_IN_TURN,
