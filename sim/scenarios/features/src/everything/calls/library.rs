@@ -370,6 +370,14 @@ impl Library {
         };
         let mut all = join_all([1, 2].map(create)).await;
         all.sort_by_key(|(_, found)| found.is_err());
+
+        // If both have succeeded, only the owner of the new file tells which was first.
+        self.model.user = 0;
+        if all.iter().all(|(_, found)| found.is_ok()) && self.model.find(name, true).is_none() {
+            let owner = self.files.metadata(path).await?.uid();
+            all.sort_by_key(|(user, _)| *user != owner);
+        }
+
         // A default ACL replaces the umask.
         let mode = if self.model.has_default_acls { 0o666 } else { 0o600 };
         all.into_iter().try_for_each(|(user, found)| {
