@@ -284,8 +284,9 @@ impl Witness {
 
     async fn slow_leader(&self, leader: &str, rng: &mut Rng) {
         // A master that has just handed over because of its disk does not do so again.
-        let may_rest = |own: pb::Fitness| own.is_resting && own.worst_sync_us >= NOTICEABLE_SYNC_US;
-        if may_rest(self.node(leader).fitness()) {
+        let node = self.node(leader);
+        let fitness = self.world.run_on(leader, async move { node.fitness() }).await;
+        if fitness.is_some_and(|own| own.is_resting && own.worst_sync_us >= NOTICEABLE_SYNC_US) {
             return;
         }
 

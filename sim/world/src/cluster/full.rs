@@ -295,8 +295,11 @@ impl Cluster {
     pub async fn has_quorum(&self, world: &World, bound: Duration) {
         let confirmed = async {
             loop {
-                if let Some(leader) = self.leader(world)
-                    && leader.read_index().await.is_ok()
+                // The lease is measured by the clock of the leader's machine.
+                if let Some(name) = self.leader_name(world)
+                    && let Some(leader) = self.get(&name)
+                    && let Some(Ok(_)) =
+                        world.run_on(&name, async move { leader.read_index().await }).await
                 {
                     return;
                 }

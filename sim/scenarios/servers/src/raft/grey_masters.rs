@@ -94,7 +94,7 @@ async fn run(seed: u64) {
     day.cluster.converge(&day.world).await;
 }
 
-/// O7: an election on such disks would stop all reads for seconds, and gain nothing.
+/// O7: the leader stays, and answers reads during each sync of its only follower.
 async fn disks_slow_in_turn(seed: u64) {
     const SYNC_MS: u64 = 2_000;
     let day = CalmDay::new(seed).masters(2).chunkservers(2).clocks_off_ms(0).begin().await;
@@ -110,7 +110,14 @@ async fn disks_slow_in_turn(seed: u64) {
         witness.set_faults(&day.followers()[0], |faults| faults.sync_ms = SYNC_MS);
 
         let term = node.term();
-        sleep(Duration::from_secs(20)).await;
+        // The follower's first slow sync surprises it, and blocks its main thread.
+        sleep(Duration::from_millis(SYNC_MS) * 3).await;
+        let until = seam::now() + Duration::from_secs(15);
+        while seam::now() < until && node.term() == term {
+            day.cluster.has_quorum(&day.world, day.world.limits().election_max).await;
+            sleep(Duration::from_millis(100)).await;
+        }
+
         if node.term() != term {
             violation(
                 Oracle::Availability,

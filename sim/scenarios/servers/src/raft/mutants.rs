@@ -58,7 +58,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "masters stand again while an election waits for their disks";
     SLOW_SYNC_BLOCKS_MASTER in [grey_masters 39]:
         "a master stands still during each sync of a slow disk";
-    BUSY_FOLLOWER_SEEMS_DEAD in [grey_masters 130]:
+    BUSY_FOLLOWER_SEEMS_DEAD in [disks_slow_in_turn 2]:
         "a follower answers no heartbeat during a slow sync";
     REPEAT_WAITS_FOR_COMMIT in [grey_masters 39]:
         "a repeated call waits for a commit that outlasts the caller's deadline";
