@@ -212,6 +212,11 @@ impl Core {
         all.into_iter().map(|(aspect, _, node)| (aspect, node)).collect()
     }
 
+    /// Whether another voter is known to be better off than this master.
+    pub fn is_fitter(&self, node: NodeId) -> bool {
+        self.fitter_masters().iter().any(|(_, fitter)| *fitter == node)
+    }
+
     /// The fitness of another master, if it has told it lately.
     pub fn fitness_of(&self, node: NodeId) -> Option<pb::Fitness> {
         self.peers.fitnesses.of(node.0)

@@ -9,7 +9,7 @@
 use super::core::Core;
 use super::propose::IN_FLIGHT_MAX;
 use super::types::{LogId, id_to_pb};
-use mooseng_core::ids::Term;
+use mooseng_core::ids::{NodeId, Term};
 use mooseng_core::{guard, mark, maybe, pb, seam};
 use mooseng_wire::{CallError, calls};
 use std::sync::Arc;
@@ -115,7 +115,7 @@ async fn hand_over(core: &Core, near: &[u64]) {
     let pause = core.limits.election_min + syncs;
     let poll = core.limits.heartbeat / 10;
     let term = core.term();
-    let is_fitter = |id: u64| core.fitter_masters().iter().any(|(_, node)| node.0 == id);
+    let is_fitter = |id: u64| core.is_fitter(NodeId(id));
     let were_fitter = Vec::from_iter(near.iter().copied().filter(|id| is_fitter(*id)));
     // With all slots taken no entry is in flight, and proposals wait.
     let slots = tokio::time::timeout(pause, core.slots.acquire_many(IN_FLIGHT_MAX)).await;

@@ -29,11 +29,11 @@ const REST_DOUBLINGS_MAX: u32 = 6;
 /// For at most so long the silence of processes does not count, because they reach another master.
 const SILENCE_EXCUSED_FOR: Duration = Duration::from_secs(30);
 
-/// Since when other masters have been fitter than this leader.
+/// Since when this leader has had a fitter successor.
 #[derive(Default)]
 pub(crate) struct Outdone {
     since: Option<Mono>,
-    /// The same for those that more processes reach.
+    /// Since when more processes reach another master, even if this one rests.
     in_reach_since: Option<Mono>,
     next_attempt: Mono,
 }
@@ -100,9 +100,9 @@ fn watch_fitness(shared: &Arc<Shared>) {
     let outdone = &mut shared.leader_state().outdone;
     let is_outreached = fitter.iter().any(|(aspect, _)| *aspect == Aspect::Reach);
     outdone.in_reach_since = is_outreached.then(|| outdone.in_reach_since.unwrap_or(now));
-    outdone.since = (!fitter.is_empty()).then(|| outdone.since.unwrap_or(now));
+    outdone.since = (!successors.is_empty()).then(|| outdone.since.unwrap_or(now));
     let has_lasted = outdone.since.is_some_and(|since| now.since(since) >= OUTDONE_FOR);
-    if has_lasted && !successors.is_empty() && now >= outdone.next_attempt {
+    if has_lasted && now >= outdone.next_attempt {
         outdone.next_attempt = now + ATTEMPT_EVERY;
         seam::spawn(hand_over(shared.clone(), successors));
     }
@@ -121,7 +121,7 @@ async fn hand_over(shared: Arc<Shared>, fitter: Vec<(Aspect, NodeId)>) {
     let rounds = [false, true].into_iter().flat_map(|any| fitter.iter().map(move |it| (any, *it)));
     for (takes_any_clock, (aspect, node)) in Vec::from_iter(rounds) {
         // An earlier attempt may have taken seconds.
-        if !shared.raft.fitter_masters().iter().any(|(_, fitter)| *fitter == node) {
+        if !shared.raft.is_fitter(node) {
             continue;
         }
         let asked = match guard!(WRONG_CLOCKS_KEEP_UNFIT_LEADER, takes_any_clock) {
