@@ -154,6 +154,12 @@ impl Witness {
 
     /// O7: keeps changing the filesystem until `done` returns `Ok`.
     pub async fn works_until(&self, bound: Duration, done: impl Fn() -> Result<(), String>) {
+        let handled = within("ms until a grey fault was handled", bound, trace::now_ns(), done);
+        self.works_during(handled).await;
+    }
+
+    /// O7: the cluster serves until `wait` ends.
+    async fn works_during(&self, wait: impl Future<Output = ()>) {
         let works = async {
             loop {
                 self.is_served(SERVED, "beside an unfit master").await;
@@ -162,7 +168,7 @@ impl Witness {
         };
         tokio::select! {
             biased;
-            () = within("ms until a grey fault was handled", bound, trace::now_ns(), done) => {}
+            () = wait => {}
             () = works => {}
         }
     }
@@ -273,13 +279,18 @@ impl Witness {
         self.works_until(SERVED, other_leads).await;
 
         let until = seam::now() + self.world.limits().server_dead * 2;
-        let stays_away = || {
-            if self.node(unfit).is_leader_ready() && self.node(unfit).lease().is_some() {
-                violation(Oracle::Availability, format!("the unfit {unfit} leads again"));
+        let stays_away = async {
+            while seam::now() < until {
+                // The lease is measured by the clock of that master's machine.
+                let node = self.node(unfit);
+                let leads = async move { node.is_leader_ready() && node.lease().is_some() };
+                if self.world.run_on(unfit, leads).await == Some(true) {
+                    violation(Oracle::Availability, format!("the unfit {unfit} leads again"));
+                }
+                sleep(Duration::from_millis(50)).await;
             }
-            if seam::now() < until { Err(String::new()) } else { Ok(()) }
         };
-        self.works_until(CONVERGED, stays_away).await;
+        self.works_during(stays_away).await;
     }
 
     async fn slow_leader(&self, leader: &str, rng: &mut Rng) {
