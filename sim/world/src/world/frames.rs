@@ -41,6 +41,8 @@ pub struct Frames {
     holes: Mutex<BTreeSet<(String, String)>>,
     /// Until when a machine gets no request and no reply of a call, in simulated nanoseconds.
     deaf: Mutex<BTreeMap<(String, u16), u64>>,
+    /// The calls of which every request arrives twice.
+    doubled: Mutex<BTreeSet<u16>>,
     /// Links on which every frame is late, and by how much.
     late: Mutex<BTreeMap<(String, String), Duration>>,
     /// Links (dialling machine, address) of which at least one direction is cut: no handshake on
@@ -87,6 +89,7 @@ impl Frames {
             watchers: RwLock::new(Vec::new()),
             holes: Mutex::default(),
             deaf: Mutex::default(),
+            doubled: Mutex::default(),
             late: Mutex::default(),
             cut: Mutex::default(),
             dark: Mutex::default(),
@@ -115,6 +118,12 @@ impl Frames {
         self.deaf
             .lock()
             .insert((node.to_owned(), method), trace::now_ns() + time.as_nanos() as u64);
+    }
+
+    /// Every request of these calls arrives twice, unless another fault strikes it, and no longer
+    /// those of any other call.
+    pub fn double_requests(&self, methods: BTreeSet<u16>) {
+        *self.doubled.lock() = methods;
     }
 
     /// The last moment so far at which a machine has missed this call; 0 if none has.
@@ -199,7 +208,9 @@ impl Frames {
         if self.is_quiet() || !is_request_or_answer(frame) || !self.may_strike(frame) {
             return Verdict::Deliver;
         }
-        match plan::frame_fate(key(node, frame, false), || self.draw_for(node, frame)) {
+        let is_doubled = frame.is_request && self.doubled.lock().contains(&frame.method);
+        let draw = || self.draw_for(node, frame).or(is_doubled.then_some(Fate::Doubled));
+        match plan::frame_fate(key(node, frame, false), draw) {
             None | Some(Fate::DroppedAfter(_)) => Verdict::Deliver,
             Some(Fate::Lost) => counted(lost(frame), Verdict::Drop),
             Some(Fate::Doubled) => counted("fault: frame doubled", Verdict::Duplicate),

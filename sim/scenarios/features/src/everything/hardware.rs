@@ -45,6 +45,9 @@ pub fn disturb(stage: &Stage) {
     if stage.features.has(Feature::LostFiles) {
         seam::spawn(lose_files(world.clone()));
     }
+    if world.rng("has doubled calls").chance(1, 3) {
+        seam::spawn(double_calls(world.clone()));
+    }
 }
 
 /// Until the world heals, a server that may lose data gets bad sectors, or its disk is slow.
@@ -117,6 +120,19 @@ async fn deafen(world: Arc<World>) {
         absent.iter().for_each(|name| world.absences.lasts(name, Why::Disk, time));
         Feature::Deafness.took_effect();
         sleep(time + Duration::from_millis(rng.below(3_000))).await;
+    }
+}
+
+/// Until the world heals, the requests of some kinds of calls arrive twice. Doubling single frames at
+/// random hardly ever strikes a rare request, such as the one that creates a replica.
+async fn double_calls(world: Arc<World>) {
+    let mut rng = world.rng("doubled calls");
+    while !world.frames.is_quiet() {
+        let all = (0..=u8::MAX.into()).filter_map(|method| Some((method, calls::name(method)?)));
+        let (methods, names): (_, Vec<_>) = all.filter(|_| rng.chance(1, 2)).unzip();
+        trace::line("net", &format!("doubles the requests of these calls: {names:?}"));
+        world.frames.double_requests(methods);
+        sleep(Duration::from_millis(rng.range(300, 3_000))).await;
     }
 }
 

@@ -14,7 +14,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "a writer keeps a chunk whose server holds it up";
     BUSY_DISKS_HIDE_STOPPED_SERVER in [slow_server 8]:
         "a writer waits for a stopped server four times as long as for a busy disk";
-    REPEAT_TAKES_SECOND_DISK in [doubled_frames 4, everything 1000]:
+    REPEAT_TAKES_SECOND_DISK in [doubled_frames 4, everything 100]:
         "a repeated first append or rebuild puts its replica on a second disk of the server";
     OLD_COPY_OF_LEADER_ACCEPTED in [cloned_leader 4]:
         "followers accept an old copy of the leader that they have just lost";
