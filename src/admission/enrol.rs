@@ -15,7 +15,7 @@ impl From<CallError> for NotAdmitted {
                 NotAdmitted::Refused(refusal.message)
             }
             error if error.wrong_cluster() => NotAdmitted::Refused(format!(
-                "{error}; correct the masters' addresses or the cluster's id"
+                "{error}; correct the master addresses or the cluster id"
             )),
             error => NotAdmitted::Unreachable(error.to_string()),
         }
@@ -23,7 +23,7 @@ impl From<CallError> for NotAdmitted {
 }
 
 fn no_master() -> NotAdmitted {
-    NotAdmitted::Unreachable("no master is known".to_owned())
+    NotAdmitted::Unreachable("no master address is known".to_owned())
 }
 
 impl Keeper {
@@ -103,12 +103,15 @@ impl Keeper {
             Ok(peer)
         } else if let Some(token) = &self.admission.token {
             Err(NotAdmitted::Refused(format!(
-                "the token is of another cluster than the master {master}, or that cluster's \
-                 root was rotated since, as when a master is removed: get a new one with `{}`",
+                "the join token is for a different cluster from that of master {master}, or the \
+                 cluster's root certificate has since been rotated (for example, because a master \
+                 was removed): get a new token with `{}`",
                 token.renewing_command()
             )))
         } else {
-            Err(NotAdmitted::Unreachable(format!("{master} has no certificate of the cluster yet")))
+            Err(NotAdmitted::Unreachable(format!(
+                "{master} does not have a certificate from the cluster yet"
+            )))
         }
     }
 
@@ -122,7 +125,7 @@ impl Keeper {
                 }
                 Err(why) => {
                     return Err(NotAdmitted::Refused(format!(
-                        "{place}: {why}; to ask for a new admission, remove this file"
+                        "{place}: {why}; remove this file to request admission again"
                     )));
                 }
                 Ok(()) => return Ok(()),
@@ -270,6 +273,6 @@ fn signed(credential: &Credential, reply: pb::EnrolReply) -> Result<Credential, 
         Some(roster) if !reply.certificate.is_empty() => {
             Ok(credential.clone().signed(reply.certificate, roster))
         }
-        _ => Err(NotAdmitted::Refused("the masters have revoked this credential".to_owned())),
+        _ => Err(NotAdmitted::Refused("this credential was revoked".to_owned())),
     }
 }

@@ -88,7 +88,9 @@ impl Keeper {
         if let Some(token) = admission.token.as_ref().filter(|token| token.role() != role) {
             let other = token.role().word();
             let role = role.word();
-            return Err(format!("this token admits a {other}: use that of `mooseng token {role}`"));
+            return Err(format!(
+                "this join token is for the {other} role: get one with `mooseng token {role}`"
+            ));
         }
         process.places.extend(admission.credential.clone());
         let (found, stored) = newest(&process.places)?;
@@ -100,7 +102,7 @@ impl Keeper {
                 Trust::new(Stage::Member, credential)
             }
             (None, Some(place)) => {
-                return Err(format!("{place}: there is no such credential file"));
+                return Err(format!("{place}: no such credential file"));
             }
             // A daemon with a number and without a credential is from before its cluster had an
             // identity.
@@ -174,7 +176,7 @@ impl Keeper {
 
     /// Works in the background, and logs why the masters refuse the process.
     pub fn spawn(self) -> Keeping {
-        self.spawn_with(Box::new(|why| tracing::error!("the masters refuse this process: {why}")))
+        self.spawn_with(Box::new(|why| tracing::error!("the masters rejected this process: {why}")))
     }
 
     /// Works in the background. `refused` gets each new reason for which the masters refuse the
@@ -209,7 +211,9 @@ impl Keeper {
                     // The process's own calls only say that no majority has answered, and this
                     // error has the remedy.
                     if !trust.is_usable() && seam::now() >= warning_due {
-                        tracing::warn!("this process cannot call the masters yet: {error}");
+                        tracing::warn!(
+                            "this process cannot send requests to the masters yet: {error}"
+                        );
                         warning_due = seam::now() + WARNED_EVERY;
                     }
                     tracing::debug!(%error, "the credential is not up to date; trying again");
@@ -340,7 +344,7 @@ impl Keeper {
     /// first.
     async fn replace_key(&mut self) -> Result<(), NotAdmitted> {
         if guard!(NEW_KEY_ON_NO_DISK, self.process.places.is_empty()) {
-            let why = "no disk can store a new key: add a working one";
+            let why = "no disk is available to store a new identity key: add a working disk";
             return Err(NotAdmitted::Unreachable(why.to_owned()));
         }
         let new = self.successor().await?;
@@ -349,7 +353,7 @@ impl Keeper {
         let new = Credential { serial: old.serial + 1, former_keys: old.former_keys + 1, ..new };
         self.write(new.clone()).await.map_err(NotAdmitted::Unreachable)?;
         self.trust().install(new);
-        tracing::info!("this chunkserver has a new key, because one of its disks is gone");
+        tracing::info!("replaced this chunkserver's identity key because one of its disks is gone");
         Ok(())
     }
 
@@ -371,7 +375,9 @@ impl Keeper {
         match self.write(own).await {
             Ok(()) => self.stored = serial,
             Err(why) if std::mem::replace(&mut self.unstored, serial) != serial => {
-                tracing::warn!("{why}; the file does not follow changes of the masters");
+                tracing::warn!(
+                    "{why}; changes to the masters are not being saved in the credential file"
+                );
             }
             Err(_) => {}
         }
@@ -391,7 +397,7 @@ impl Keeper {
             return Ok(());
         }
         let first = written.into_iter().flatten().next();
-        first.unwrap_or_else(|| Err("the disk with the credential does not answer".to_owned()))
+        first.unwrap_or_else(|| Err("the credential's disk is not responding".to_owned()))
     }
 }
 
@@ -490,8 +496,8 @@ pub async fn refresh(
         let key = trust::short(key);
         if guard!(CLAIMED_EPOCH_BELIEVED, !trust.is_usable() && key != survivor) {
             return Err(NotAdmitted::Unreachable(format!(
-                "the master with the key {key} has gone on alone: if an administrator has done that, \
-                 run `mooseng setup --survivor KEY`, or start this program with \
+                "the master with identity key {key} has forced quorum: if an administrator did \
+                 this, run `mooseng setup --survivor KEY`, or start this program with \
                  MOOSENG_CLUSTER__SURVIVOR={key}"
             )));
         }
@@ -531,8 +537,8 @@ fn follow_restored(
         return Ok(false);
     }
     Err(NotAdmitted::Unreachable(format!(
-        "this process knows epoch {epoch} already, so it cannot follow the restored master: restore \
-         the backup again with --epoch {}",
+        "this process has already seen epoch {epoch}, so it cannot follow the restored master: \
+         restore the backup again with --epoch {}",
         epoch + 1
     )))
 }
@@ -541,13 +547,14 @@ fn not_vouched(errors: &[CallError], asked: usize) -> NotAdmitted {
     match errors.last() {
         Some(error) if errors.len() == asked && errors.iter().all(CallError::wrong_cluster) => {
             NotAdmitted::Refused(format!(
-                "{error}; correct the masters' addresses or the data directories"
+                "{error}; correct the master addresses or the data directories"
             ))
         }
         last => NotAdmitted::Unreachable(format!(
-            "no majority of the masters in the credential answers ({}); start them; if they \
-             have moved, name one's new address; if they were restored, set `survivor`; if they were replaced, get a new token or credential",
-            last.map_or("other keys answer".to_owned(), CallError::to_string)
+            "cannot reach a quorum of the masters listed in the credential ({}); start them; if \
+             they have moved, specify the new address of one of them; if they were restored, set \
+             `survivor`; if they were replaced, get a new join token or credential",
+            last.map_or("masters with other identity keys respond".to_owned(), CallError::to_string)
         )),
     }
 }

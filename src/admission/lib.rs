@@ -92,7 +92,8 @@ impl std::fmt::Debug for Admission {
 /// What a process says while it waits for an administrator.
 pub fn waiting_line(code: &str) -> String {
     format!(
-        "the cluster does not know this process; it waits until an administrator runs: mooseng admit {code}"
+        "this process has not been admitted to the cluster; waiting for an administrator to run: \
+         mooseng admit {code}"
     )
 }
 
@@ -103,7 +104,7 @@ pub enum NotAdmitted {
     #[error("{0}")]
     Unreachable(String),
     /// An administrator must admit the process by this code.
-    #[error("no administrator has run `mooseng admit {0}`")]
+    #[error("not admitted yet: an administrator must run `mooseng admit {0}`")]
     Waiting(String),
     /// Another attempt cannot help.
     #[error("{0}")]

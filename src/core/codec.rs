@@ -51,7 +51,7 @@ pub mod kind {
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
     /// Fewer bytes than the header needs, or than its length field states.
-    #[error("record is cut short: {have} bytes of {need}")]
+    #[error("record is truncated: {have} of {need} bytes")]
     Short {
         /// Bytes that were given.
         have: usize,
@@ -62,7 +62,7 @@ pub enum CodecError {
     #[error("not a record: bad magic number")]
     Magic,
     /// Header or body have changed since they were written.
-    #[error("record is damaged: CRC is {computed:08x}, stored {stored:08x}")]
+    #[error("record is damaged: computed CRC {computed:08x}, stored CRC {stored:08x}")]
     Checksum {
         /// CRC in the header.
         stored: u32,
@@ -70,10 +70,10 @@ pub enum CodecError {
         computed: u32,
     },
     /// Intact, but written by a newer program.
-    #[error("record has format version {0}, which this program does not know: start a newer one")]
+    #[error("record has unsupported format version {0}: run a newer version of MooseNG")]
     Version(u16),
     /// Intact, but of another kind.
-    #[error("record is of kind {found}, expected {expected}")]
+    #[error("record has type {found}, expected {expected}")]
     Kind {
         /// The expected kind.
         expected: u16,
@@ -81,10 +81,10 @@ pub enum CodecError {
         found: u16,
     },
     /// Intact, but the body cannot be decoded as the expected message.
-    #[error("record does not hold the expected message: {0}")]
+    #[error("record does not contain the expected message: {0}")]
     Message(#[from] prost::DecodeError),
     /// The file goes on after its record.
-    #[error("{0} bytes follow the record")]
+    #[error("{0} unexpected bytes after the record")]
     Trailing(u64),
     /// The disk returned an error.
     #[error("{0}")]

@@ -4,7 +4,8 @@
 
 #[cfg(all(feature = "sim", not(madsim)))]
 compile_error!(
-    "the feature `sim` needs --cfg madsim, which .cargo/config.toml sets; a set RUSTFLAGS overrides it: unset it"
+    "the `sim` feature needs --cfg madsim, which .cargo/config.toml sets; RUSTFLAGS overrides that \
+     setting, so unset RUSTFLAGS"
 );
 
 #[cfg(feature = "sim")]

@@ -655,7 +655,7 @@ impl Task {
             }
             Some(at) if silent > self.silence_max && now.since(at) >= self.ping_after => {
                 mark!("silent peer given up");
-                Err(format!("the peer has been silent for {} ms", silent.as_millis()))
+                Err(format!("no response from the peer for {} ms", silent.as_millis()))
             }
             Some(_) => Ok(()),
             None if silent > self.ping_after * if busy { 1 } else { 10 } => {

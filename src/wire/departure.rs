@@ -45,7 +45,10 @@ impl Departure {
             let waited = seam::now().since(began);
             let is_host_stopping = is_host_stopping();
             if waited > if is_host_stopping { POWER_OFF_WAIT } else { STOP_WAIT } {
-                return tracing::warn!(?awaited, "stopping although these mounts are not finished");
+                return tracing::warn!(
+                    ?awaited,
+                    "stopping although these clients have not finished"
+                );
             }
 
             let waited_ms = waited.as_millis() as u64;
@@ -53,7 +56,10 @@ impl Departure {
                 Verdict::Leader(reply) if reply.may_stop => return,
                 Verdict::Leader(reply) => {
                     if reply.awaited != awaited && !reply.awaited.is_empty() {
-                        tracing::info!(mounts = ?reply.awaited, "serving until these mounts are finished");
+                        tracing::info!(
+                            mounts = ?reply.awaited,
+                            "serving until these clients have finished"
+                        );
                     }
                     (led, awaited) = (seam::now(), reply.awaited);
                 }

@@ -75,7 +75,7 @@ Denied = 17 "not allowed";
 Unproven = 18 "no valid credential or ticket";
 /// The calling master belongs to an epoch that has ended, because another master has gone on alone
 /// (invariant R4).
-Superseded = 19 "the caller's epoch has ended";
+Superseded = 19 "the caller's epoch was superseded";
 }
 
 /// The answer of a peer that refused a call.
@@ -96,7 +96,7 @@ impl Refusal {
     /// The refusal of a call that the handler does not serve.
     pub fn not_served(method: u16) -> Refusal {
         let name = super::calls::name(method).unwrap_or("an unknown method");
-        Refusal::new(RefusalCode::BadRequest, format!("{name} ({method}) is not served here"))
+        Refusal::new(RefusalCode::BadRequest, format!("{name} ({method}) is not supported here"))
     }
 }
 
@@ -118,7 +118,7 @@ pub enum CallError {
     #[error("connection lost: {0}")]
     Lost(String),
     /// No answer came in time. The peer may have executed the request, or may still do so.
-    #[error("no answer before the deadline")]
+    #[error("deadline exceeded")]
     Deadline,
     /// The peer refused the call.
     #[error(transparent)]

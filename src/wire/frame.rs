@@ -92,22 +92,22 @@ pub enum FrameError {
     #[error("not a MooseNG frame")]
     BadMagic,
     /// The frame has another protocol version.
-    #[error("the peer speaks protocol version {0}, this is version {VERSION}")]
+    #[error("the peer uses protocol version {0}, but this process uses version {VERSION}")]
     Version(u16),
     /// The header is damaged.
     #[error("frame header checksum mismatch")]
     HeaderCrc,
     /// The kind or a flag is unknown.
-    #[error("unknown frame kind {0} or flags {1}")]
+    #[error("unknown frame type {0} or flags {1}")]
     Kind(u8, u8),
     /// A section is longer than allowed.
-    #[error("frame {0} of {1} bytes, at most {2} allowed")]
+    #[error("frame {0} of {1} bytes exceeds the limit of {2}")]
     TooLong(&'static str, usize, usize),
     /// The body is damaged.
     #[error("frame body checksum mismatch")]
     BodyCrc,
     /// The payload is damaged, or has no CRC although the call needs one.
-    #[error("frame payload checksum mismatch or missing")]
+    #[error("frame payload checksum is wrong or missing")]
     PayloadCrc,
     /// The compressed payload is malformed, or its original is longer than allowed.
     #[error("frame payload cannot be decompressed")]

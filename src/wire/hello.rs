@@ -31,7 +31,7 @@ impl Expect {
         }
         let role = self.role.unwrap_or(who.role);
         let message =
-            format!("{role:?} {} was expected, {:?} {} answers", self.node, who.role, who.node);
+            format!("expected {role:?} {}, but reached {:?} {}", self.node, who.role, who.node);
         Err(Refusal::new(RefusalCode::WrongNode, message))
     }
 }
@@ -42,7 +42,10 @@ fn same_cluster(caller: &Identity, called: &Identity) -> Result<(), Refusal> {
     match (caller.cluster, called.cluster) {
         (Some(mine), Some(theirs)) if mine != theirs => Err(Refusal::new(
             RefusalCode::WrongCluster,
-            format!("the caller belongs to cluster {mine}, this address to cluster {theirs}"),
+            format!(
+                "the caller belongs to cluster {mine}, but this address belongs to cluster \
+                 {theirs}"
+            ),
         )),
         _ => Ok(()),
     }
@@ -201,10 +204,11 @@ impl Greeter<'_> {
         let role = peer.identity.role.to_pb();
         let why = match &peer.proof {
             None if self.trust.stage() == Stage::Waiting => {
-                return Err(Refusal::new(RefusalCode::Busy, "the process waits for its admission"));
+                return Err(Refusal::new(RefusalCode::Busy, "this process is not admitted yet"));
             }
             None if self.trust.is_enforced() => {
-                "the cluster takes no calls in clear: use version 0.2.0 or later, with a credential"
+                "the cluster does not accept unencrypted requests: use version 0.2.0 or later with \
+                 a credential"
             }
             None => return Ok(()),
             Some(proof) if proof.role == role => return Ok(()),
@@ -215,7 +219,7 @@ impl Greeter<'_> {
             {
                 return Ok(());
             }
-            Some(_) => "the hello names another role than the certificate",
+            Some(_) => "the role in the handshake does not match the certificate",
         };
         Err(Refusal::new(RefusalCode::Unproven, why))
     }
@@ -269,7 +273,8 @@ impl Greeter<'_> {
                 return Err(HelloError::ByPeer(Refusal { code, message }));
             }
             if frame.kind != Kind::Hello {
-                let refusal = Refusal::new(RefusalCode::BadRequest, "no hello before other frames");
+                let refusal =
+                    Refusal::new(RefusalCode::BadRequest, "the first frame must be a hello");
                 return Err(self.refuse(refusal, None, !is_request).await);
             }
             let parsed = match parse(&frame.body) {

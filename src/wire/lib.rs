@@ -206,10 +206,10 @@ impl Outgoing {
 fn check_lengths(limits: frame::FrameLimits, body: usize, payload: &[Bytes]) -> Result<(), String> {
     let payload: usize = payload.iter().map(Bytes::len).sum();
     if body > limits.body {
-        return Err(format!("a body of {body} bytes, at most {} allowed", limits.body));
+        return Err(format!("body of {body} bytes exceeds the limit of {}", limits.body));
     }
     if payload > limits.payload {
-        return Err(format!("a payload of {payload} bytes, at most {} allowed", limits.payload));
+        return Err(format!("payload of {payload} bytes exceeds the limit of {}", limits.payload));
     }
     Ok(())
 }

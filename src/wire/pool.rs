@@ -354,12 +354,14 @@ impl Pool {
             return Ok(());
         }
         if !self.trust.is_usable() {
-            let why = "no majority of the masters in this process's credential has answered";
+            let why = "cannot reach a quorum of the masters listed in this process's credential";
             return Err(CallError::NotSent(why.to_owned()));
         }
         // The peer may have got its key or its number since it introduced itself.
         self.renew(address);
-        Err(CallError::NotSent(format!("{address} shows a key that the masters have not named")))
+        Err(CallError::NotSent(format!(
+            "{address} presented an identity key that the masters have not listed"
+        )))
     }
 
     async fn exchange(
@@ -389,12 +391,15 @@ impl Pool {
         if conn.peer().rules < rules {
             mark!("call kept from a master that does not know its rules");
             let known = conn.peer().rules;
-            let why = format!("{address} knows rules up to {known}, not {rules}: update it");
+            let why = format!(
+                "{address} supports feature levels up to {known}, but {rules} is required: upgrade \
+                 it"
+            );
             return Err(CallError::NotSent(why));
         }
         let permit = tokio::time::timeout(seam::now().until(until), conn.permit()).await;
         let permit =
-            permit.map_err(|_| CallError::NotSent(format!("too many calls to {address}")))?;
+            permit.map_err(|_| CallError::NotSent(format!("too many requests to {address}")))?;
         let sent = seam::now();
         let kind = if method == PING { Kind::Ping } else { Kind::Request };
         let remaining = sent.until(until);
@@ -586,7 +591,7 @@ fn measure(pace: &Pace, bytes: usize, sent: Mono, answer: &Result<Frame, CallErr
 }
 
 fn no_connection(address: &str) -> CallError {
-    CallError::NotSent(format!("no connection to {address} in time"))
+    CallError::NotSent(format!("timeout connecting to {address}"))
 }
 
 /// A dial, with the identity and expectation that held when it began.
@@ -614,7 +619,7 @@ impl Dial {
         let mut dialled: Dialled = match dialling {
             Ok(Ok(conn)) => Ok(conn),
             Ok(Err(why)) => Err(format!("{}: {why}", self.address).into()),
-            Err(_) => Err(format!("{}: no connection in time", self.address).into()),
+            Err(_) => Err(format!("{}: connection timeout", self.address).into()),
         };
         // A connection that is in no slot would stay open for ever, since its task sends pings.
         let Some(pool) = self.pool.upgrade() else {
@@ -642,7 +647,8 @@ impl Dial {
             } else if let Ok(conn) = &dialled {
                 mark!("identity or expectation changed during a dial");
                 conn.retire();
-                dialled = Err(format!("{}: dialled under another identity", self.address).into());
+                dialled =
+                    Err(format!("{}: identity changed while connecting", self.address).into());
             }
         }
         sender.send_replace(Some(dialled));

@@ -172,7 +172,7 @@ impl Serving {
             }
         }
         if self.stopping_at.is_some() && self.calls.is_empty() && self.out.is_empty() {
-            return Err("the server stops".into());
+            return Err("the server is shutting down".into());
         }
         while tick.as_mut().poll(cx).is_ready() {
             self.tick()?;
@@ -310,7 +310,7 @@ impl Serving {
             && now.since(at) >= self.shared.limits.drain_max
         {
             mark!("handlers dropped at stop");
-            return Err("the server stops".into());
+            return Err("the server is shutting down".into());
         }
         self.check_peer(now)?;
         let waiting = matches!(self.receiving, Receiving::Waiting(_)) || !self.has_room();
@@ -330,7 +330,7 @@ impl Serving {
         let limits = &self.shared.limits;
         if !self.out.is_empty() && now.since(self.written_at) > limits.write_stall_max {
             mark!("peer that does not read cut off");
-            return Err("the peer does not read its replies".into());
+            return Err("the peer is not reading its replies".into());
         }
         // The semaphore gives all free bytes to the first request that waits.
         let is_wanted = self.shared.receiving.available_permits() == 0;
@@ -339,19 +339,19 @@ impl Serving {
             // This also ends the connection if this server has stopped reading because the peer
             // does not read its replies: other connections wait for the memory.
             mark!("request that takes too long to arrive cut off");
-            return Err("a long request took too long to arrive".into());
+            return Err("a large request took too long to arrive".into());
         }
         let silent = now.since(self.received_at);
         let reading = matches!(self.receiving, Receiving::Granted { .. }) && self.has_room();
         if reading && silent > limits.silence_max {
             mark!("peer that stops in the middle of a request cut off");
-            return Err("the peer stopped in the middle of a long request".into());
+            return Err("the peer stalled in the middle of a large request".into());
         }
         let waiting = matches!(self.receiving, Receiving::Waiting(_));
         let is_idle = self.calls.is_empty() && self.out.is_empty() && !waiting;
         if is_idle && silent > limits.connection_idle_max {
             mark!("silent client cut off");
-            return Err("the peer is silent".into());
+            return Err("the connection was idle for too long".into());
         }
         Ok(())
     }
@@ -589,7 +589,7 @@ async fn finish(pending: &mut FuturesUnordered<Pending>) {
 /// Polls a handler once. A panic fails only its call, so that no request can end the process.
 fn poll_handler(answer: &mut Answer, cx: &mut Context<'_>) -> Poll<Result<Outgoing, Refusal>> {
     seam::catch_panic(|| answer.as_mut().poll(cx)).unwrap_or_else(|_| {
-        Poll::Ready(Err(Refusal::new(RefusalCode::Internal, "the handler has panicked")))
+        Poll::Ready(Err(Refusal::new(RefusalCode::Internal, "the handler panicked")))
     })
 }
 

@@ -148,7 +148,7 @@ impl Server {
         let all = u32::try_from(self.shared.limits.connections_max).unwrap_or(u32::MAX);
         let patience = self.shared.limits.drain_max * 2 + Duration::from_secs(1);
         if tokio::time::timeout(patience, self.room.acquire_many(all)).await.is_err() {
-            tracing::warn!(local = %self.local, "server stopped; connections are still open");
+            tracing::warn!(local = %self.local, "server stopped with connections still open");
         }
     }
 }
@@ -180,7 +180,7 @@ async fn accept(
                 // Most likely the process has no file descriptors left. Some become free when
                 // connections end.
                 if !shared.is_refusing.swap(true, Ordering::Relaxed) {
-                    tracing::warn!(%error, "connection not accepted; tried again");
+                    tracing::warn!(%error, "cannot accept a connection; retrying");
                 }
                 backoff.wait().await;
                 continue;
@@ -188,7 +188,7 @@ async fn accept(
         };
         shared.is_refusing.store(false, Ordering::Relaxed);
         let Ok(permit) = room.clone().try_acquire_owned() else {
-            tracing::warn!(%from, "too many connections; a new one is closed");
+            tracing::warn!(%from, "too many connections; closing the new connection");
             continue;
         };
         let displaced = handshakes.begin();

@@ -137,7 +137,7 @@ async fn shake(
         let stream = handshake.await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let nth = |at: usize| chain.get(at).map_or(&[][..], |der| der.as_ref());
-        let foreign = || io::Error::other("the peer's certificate is not one of MooseNG");
+        let foreign = || io::Error::other("the peer's certificate is not a MooseNG certificate");
         let proof = keys::read(nth(0), nth(1)).ok_or_else(foreign)?;
         Ok((stream, proof))
     };

@@ -55,7 +55,7 @@ pub async fn accept(
         return Ok(clear(stream));
     }
     if trust.stage() != Stage::Member {
-        return Err(io::Error::other("the peer speaks TLS, and this process has no credential"));
+        return Err(io::Error::other("the peer uses TLS, but this process has no credential"));
     }
     let protocols = protocols(&stream, limits);
     let (mut stream, proof) = tls::accept(stream, &trust.credential(), protocols).await?;

@@ -14,7 +14,7 @@ const COLUMN_BYTES: usize = 16 << 10;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ErasureError {
     /// Fewer than `k` shards were given.
-    #[error("{present} shards were given, {needed} are needed")]
+    #[error("got {present} shards, but {needed} are needed")]
     TooFew {
         /// Number of shards that were given.
         present: usize,

@@ -22,7 +22,8 @@ pub struct Layout {
 /// The layout is out of bounds or cannot be parsed. The message names the bounds.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "layout {0} is not possible: write it as k+m, with 1 to {DATA_SHARDS_MAX} data shards and at most {SHARDS_MAX} shards in all"
+    "invalid layout {0}: use k+m, with 1 to {DATA_SHARDS_MAX} data shards and at most {SHARDS_MAX} \
+     shards in total"
 )]
 pub struct LayoutError(String);
 

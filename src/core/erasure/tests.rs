@@ -259,7 +259,7 @@ fn lengths_of_shards() {
 fn impossible_layouts_are_refused() {
     for text in ["0+1", "33+1", "32+17", "4", "4+", "+2", "4+-1", "4+2+1", "", "4294967296+1"] {
         let error = text.parse::<Layout>().expect_err(text).to_string();
-        assert!(error.contains("is not possible") && !error.contains('\n'), "{error}");
+        assert!(error.contains("invalid layout") && !error.contains('\n'), "{error}");
     }
     assert!(Layout::new(u32::MAX, u32::MAX).is_err());
     assert!(Layout::copies(0).is_err());

@@ -49,7 +49,7 @@ macro_rules! ranges {
             const fn check_ranges(&self) -> Result<(), &'static str> {
                 $(require!(
                     is_within(self.$needed.as_millis(), $n_least, $n_most),
-                    concat!(stringify!($needed), "_ms is not 0; its least value is ", $n_least)
+                    concat!(stringify!($needed), "_ms must not be 0; the minimum is ", $n_least)
                 );)*
                 $(require!(is_within(self.$time.as_millis(), $t_least, $t_most));)*
                 $(require!(is_within(self.$number as u128, $least, $most));)*

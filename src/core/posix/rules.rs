@@ -159,7 +159,8 @@ impl Feature {
 /// their writer did.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "follows rules {0}, which no release had: open it with version 0.3.0, make a backup there, and restore that"
+    "uses feature level {0}, which no release supports: open it with version 0.3.0, create a \
+     metadata backup with that version, and restore the backup"
 )]
 pub struct UnreleasedRules(u32);
 

@@ -68,7 +68,8 @@ pub fn about_process(name: &str) -> String {
 #[cfg(feature = "sim")]
 pub fn refuse_simulated_build() -> std::process::ExitCode {
     eprintln!(
-        "this program was built with the feature `sim`, for simulations only: build it without that feature"
+        "this program was built with the `sim` feature, which is for simulations only: rebuild it \
+         without that feature"
     );
     2.into()
 }

@@ -69,7 +69,7 @@ where
     F: Future<Output = ()>,
 {
     while let Err(panic) = contain(start()).await {
-        tracing::error!(task = name, %panic, "a background task has panicked, and starts again");
+        tracing::error!(task = name, %panic, "a background task panicked; restarting it");
         tokio::time::sleep(RESTART_PAUSE).await;
     }
 }

@@ -83,7 +83,7 @@ impl Credential {
         const DAMAGED: &str = "the credential is damaged";
         let blocks = pem::parse_many(text).map_err(|_| DAMAGED)?;
         if !blocks.iter().map(Pem::tag).eq(TAGS) {
-            return Err("the file is cut short, or is no credential");
+            return Err("the file is truncated or is not a credential");
         }
         let [certificate, issuer, secret, record] =
             std::array::from_fn(|at| Bytes::copy_from_slice(blocks[at].contents()));
@@ -94,7 +94,7 @@ impl Credential {
             .ok_or(DAMAGED)?;
         let whole = Credential { certificate, issuer, secret, ..rest };
         if whole.key() != proof.key {
-            return Err("the private key does not fit the certificate");
+            return Err("the private key does not match the certificate");
         }
         Ok(whole)
     }

@@ -46,7 +46,7 @@ fn a_credential_survives_editors_and_no_damage_goes_unnoticed() {
     let mixed = Credential { secret: keys::new_secret(), ..own }.to_text();
     assert_eq!(
         Credential::from_text(mixed.as_bytes()),
-        Err("the private key does not fit the certificate")
+        Err("the private key does not match the certificate")
     );
 }
 

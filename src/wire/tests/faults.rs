@@ -60,7 +60,7 @@ async fn calls_to_a_silent_peer_fail() {
     let began = seam::now();
     assert_eq!(raw.receive().await.unwrap().kind, Kind::Ping, "the peer gets a ping first");
     let error = call.await.unwrap().unwrap_err();
-    assert!(matches!(&error, CallError::Lost(why) if why.contains("silent")), "{error:?}");
+    assert!(matches!(&error, CallError::Lost(why) if why.contains("no response")), "{error:?}");
     let took = seam::now().since(began);
     assert!(took < limits().silence_max + limits().ping_after * 4, "{took:?}");
     assert!(raw.closes().await);

@@ -101,8 +101,10 @@ impl RealDisk {
         let is_own =
             || stat.st_uid == rustix::process::geteuid().as_raw() && stat.st_mode & 0o077 == 0;
         if self.is_shared && !(is_own() && stat.st_nlink == 1) {
-            let why =
-                format!("{path} belongs to another user, is open to others, or has a second name");
+            let why = format!(
+                "{path} is owned by another user, is accessible to other users, or has more than \
+                 one hard link"
+            );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
         Ok(fd)
