@@ -69,7 +69,7 @@ fn failure(why: NotAppended) -> Failure {
             (all.iter().map(|it| it.get()).collect(), "a disk is full".into())
         }
         NotAppended::Failed(failed) => {
-            let why = failed.bad.first().map_or("the new chunk takes no bytes", |(_, why)| why);
+            let why = failed.bad.first().map_or("cannot write to the new chunk", |(_, why)| why);
             (failed.bad.iter().map(|(server, _)| server.get()).collect(), why.to_owned())
         }
     }

@@ -357,7 +357,7 @@ impl OpenChunk {
             match reply {
                 Ok(reply) if reply.durable >= up_to => {}
                 Ok(reply) => {
-                    bad.push((server, format!("made {} of {up_to} bytes durable", reply.durable)));
+                    bad.push((server, format!("synced only {} of {up_to} bytes", reply.durable)));
                 }
                 Err(error) if is_sealed(&error) => sealed = true,
                 Err(error) => bad.push((server, error.to_string())),

@@ -582,7 +582,11 @@ impl Replicas {
                 let is_news = self.slow.lock().insert(site.server, until).is_none();
                 if is_news && matches!(error, CallError::NotSent(_)) {
                     let server = site.server;
-                    tracing::warn!(%server, %error, "cannot reach a chunkserver; reading from others, or again");
+                    tracing::warn!(
+                        %server,
+                        %error,
+                        "cannot reach a chunkserver; trying other replicas or retrying"
+                    );
                 }
                 Bad::Silent
             }

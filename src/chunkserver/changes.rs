@@ -23,7 +23,7 @@ pub(super) async fn carry_out(
     shared: Arc<Shared>,
     request: pb::ChangeDiskRequest,
 ) -> Result<(), String> {
-    let id = |raw: &[u8]| Uuid::from_bytes(raw).ok_or("the request names no disk");
+    let id = |raw: &[u8]| Uuid::from_bytes(raw).ok_or("the request specifies no disk");
     match request.change.ok_or("the request is empty")? {
         Change::Add(path) => add(&shared, &path, &request.kind).await,
         Change::Remove(disk) => remove(&shared, id(&disk)?, request.force).await,
@@ -33,7 +33,7 @@ pub(super) async fn carry_out(
                 drives.open.iter().filter(|it| disk.is_empty() || it.store().uuid().0 == disk[..]);
             let working = named.filter(|drive| drive.store().fault().is_empty());
             match working.inspect(|drive| drive.scrub_now.notify_one()).count() {
-                0 => Err("no such disk works: see `mooseng chunkserver disks`".to_owned()),
+                0 => Err("no matching disk is working: see `mooseng chunkserver disks`".to_owned()),
                 _ => Ok(()),
             }
         }
@@ -66,7 +66,7 @@ impl Shared {
     }
 
     fn insert(self: &Arc<Shared>, drive: Arc<Drive>) {
-        tracing::info!("{}: is in use from now on", drive.store().describe());
+        tracing::info!("{}: disk is now in use", drive.store().describe());
         self.change(|drives| {
             drives.stores().next().inspect(|other| drive.store().disown_like(other));
             drives.missing.retain(|missing| missing.id != drive.store().uuid());
@@ -80,7 +80,7 @@ impl Shared {
         let known = self.known().cluster.zip(self.known().server);
         known
             .map(|(cluster, server)| (self.uuid, cluster, server))
-            .ok_or("it has not registered yet")
+            .ok_or("the chunkserver has not registered yet")
     }
 }
 
@@ -101,7 +101,7 @@ async fn record(shared: &Shared, list: &DiskList, without: Option<Uuid>) -> Resu
         return Ok(());
     }
     let error = written.into_iter().flatten().find_map(Result::err);
-    Err(error.map_or("its disks do not answer".to_owned(), |error| error.to_string()))
+    Err(error.map_or("the disks are not responding".to_owned(), |error| error.to_string()))
 }
 
 /// The list of disks, for one change at a time.
@@ -109,19 +109,20 @@ fn begin(shared: &Shared) -> Result<tokio::sync::MutexGuard<'_, DiskList>, &'sta
     shared
         .list
         .try_lock()
-        .map_err(|_| "another change of its disks is under way: repeat the command")
+        .map_err(|_| "another disk change is in progress: run the command again")
 }
 
 async fn add(shared: &Arc<Shared>, path: &str, kind: &str) -> Result<(), String> {
-    let opener = shared.config.opener.as_ref().ok_or("it cannot open directories")?;
+    let opener = shared.config.opener.as_ref().ok_or("this server cannot open new disks")?;
     let mut list = begin(shared)?;
     let drives = shared.drives();
     if !Path::new(path).is_absolute() || path.len() > 255 {
-        return Err(format!("`{path}` is no absolute path of at most 255 bytes: give one"));
+        return Err(format!("`{path}` must be an absolute path of at most 255 bytes"));
     }
     if let Some(set) = shared.config.kind_of(path).filter(|set| !kind.is_empty() && kind != *set) {
         return Err(format!(
-            "its settings give {path} the kind {set}: change them, and restart it"
+            "the chunkserver's settings assign device class {set} to {path}: change the settings \
+             and restart the chunkserver"
         ));
     }
     let mut new = list.clone();
@@ -134,7 +135,8 @@ async fn add(shared: &Arc<Shared>, path: &str, kind: &str) -> Result<(), String>
         }
         if opener.claim_in_time(Path::new(path), &shared.limits).await.is_ok() {
             return Err(format!(
-                "another directory is at {path} now, and it still uses the former one: drain that, and run `remove-disk` first"
+                "a different directory is now at {path}, but the chunkserver still uses the \
+                 previous one: drain the previous disk and run `remove-disk` first"
             ));
         }
         if !kind.is_empty() {
@@ -145,22 +147,24 @@ async fn add(shared: &Arc<Shared>, path: &str, kind: &str) -> Result<(), String>
         return Ok(());
     }
     if drives.ids().len() >= DISKS_MAX {
-        return Err(format!("it has {DISKS_MAX} disks, which is the most: remove one"));
+        return Err(format!(
+            "the chunkserver already has the maximum of {DISKS_MAX} disks: remove one"
+        ));
     }
     if let Some((unfit, dir)) = shared.config.unfit.map(|it| (it, path.to_owned())) {
         let vetted = seam::blocking(move || unfit(Path::new(&dir)));
         let why = tokio::time::timeout(shared.limits.disk_silence_max, vetted).await;
-        why.map_err(|_| format!("{path} does not answer: check the disk"))?.map_or(Ok(()), Err)?;
+        why.map_err(|_| format!("{path} is not responding: check the disk"))?.map_or(Ok(()), Err)?;
     }
     let claimed = opener.claim_in_time(Path::new(path), &shared.limits).await;
     let disk = claimed.map_err(|other| other.error.to_string())?;
     if drives.stores().any(|store| store.uuid() == disk.uuid()) {
-        return Err(format!("{path} is a copy of one of its disks: empty it"));
+        return Err(format!("{path} is a copy of a disk that is already in use: empty it"));
     }
     let was_missing = drives.missing.iter().any(|missing| missing.id == disk.uuid());
     if !was_missing && drives.missing.iter().any(|missing| is_here(&missing.path)) {
         return Err(format!(
-            "{path} belongs to a missing disk: mount that, or run `remove-disk` first"
+            "{path} belongs to a missing disk: mount that disk, or run `remove-disk` first"
         ));
     }
     new.add(disk.uuid(), path, kind);
@@ -186,7 +190,7 @@ async fn remove(shared: &Arc<Shared>, id: Uuid, force: bool) -> Result<(), Strin
     let drive = drives.open.iter().find(|drive| drive.store().uuid() == id).cloned();
     if !status.failed && drives.stores().filter(|store| store.fault().is_empty()).count() == 1 {
         return Err(format!(
-            "{} is its last working disk: add another one first, or drain the server",
+            "{} is the last working disk: add another disk first, or drain the chunkserver",
             status.path
         ));
     }
@@ -209,14 +213,14 @@ async fn remove(shared: &Arc<Shared>, id: Uuid, force: bool) -> Result<(), Strin
         drives.open.retain(|drive| drive.store().uuid() != id);
         drives.missing.retain(|missing| missing.id != id);
     });
-    tracing::info!("{}: is removed", status.path);
+    tracing::info!("{}: disk removed", status.path);
     drop(list);
     let Some(drive) = drive else { return Ok(()) };
     // A disk that hangs goes on closing by itself.
     let released =
         tokio::time::timeout(RELEASE_DEADLINE, seam::spawn(release(shared.clone(), drive))).await;
     if released.is_err() {
-        tracing::warn!("{}: calls that have not ended keep its files open", status.path);
+        tracing::warn!("{}: unfinished operations still hold files open on the disk", status.path);
     }
     Ok(())
 }
@@ -239,11 +243,12 @@ fn close_to_replicas(
     }
     let remedy = match (status.failed, status.draining) {
         (false, false) => "drain it first with `mooseng chunkserver drain --disk`",
-        (false, true) => "wait until `mooseng status` calls it drained",
-        (true, _) => "repair may need them, and `mooseng backup keep` may keep them, so wait",
+        (false, true) => "wait until `mooseng status` shows it as drained",
+        (true, _) => "wait, as repair may need them and `mooseng backup keep` may retain them",
     };
     Err(format!(
-        "{} still has {left} replicas: {remedy}; --force removes it now, and leaves its files on it",
+        "{} still has {left} replicas: {remedy}; --force removes the disk now and leaves its files \
+         in place",
         status.path
     ))
 }

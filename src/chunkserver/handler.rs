@@ -51,7 +51,7 @@ impl Handler for Answers {
                 {
                     Err(Refusal::new(
                         RefusalCode::Unproven,
-                        "the caller is no master of this cluster",
+                        "the caller is not a master of this cluster",
                     ))
                 }
                 calls::Seal::METHOD => seal(&shared, &request).await,
@@ -91,7 +91,7 @@ pub(super) fn refusal(error: StoreError) -> Refusal {
 /// The replica id in a request.
 pub(super) fn replica(raw: Option<&pb::ReplicaId>) -> Result<ReplicaId, Refusal> {
     raw.and_then(ReplicaId::from_pb)
-        .ok_or_else(|| Refusal::new(RefusalCode::BadRequest, "the request names no valid replica"))
+        .ok_or_else(|| Refusal::new(RefusalCode::BadRequest, "the request has no valid replica id"))
 }
 
 fn check_ticket(
@@ -114,7 +114,7 @@ fn obey(shared: &Shared, term: u64) -> Result<(), Refusal> {
     }
     mark!("chunkserver: command of an old term refused");
     let known = shared.terms.highest();
-    let what = format!("this command is of t{term}, but {known} has begun");
+    let what = format!("this command is from term t{term}, but the current term is {known}");
     Err(Refusal::new(RefusalCode::StaleTerm, what))
 }
 
@@ -134,7 +134,9 @@ fn check_addressee(shared: &Shared, question: &pb::AppendRequest) -> Result<(), 
     let own = shared.known().server.map_or(0, |own| own.0);
     if guard!(SERVER_IDENTIFIED_BY_ADDRESS, server != 0 && server != own) {
         mark!("chunkserver: append to another server's replica refused");
-        let what = format!("this is chunkserver {own}, the request is for chunkserver {server}");
+        let what = format!(
+            "the request is for chunkserver {server}, but this is chunkserver {own}"
+        );
         return Err(Refusal::new(RefusalCode::WrongNode, what));
     }
     if incarnation != 0 && incarnation != shared.incarnation.0 {
@@ -175,7 +177,7 @@ async fn sync(shared: &Shared, peer: &Peer, request: &Incoming) -> Result<Outgoi
     let id = replica(question.replica.as_ref())?;
     if question.incarnation != shared.incarnation.0 {
         mark!("chunkserver: sync of another incarnation refused");
-        let what = "this chunkserver has restarted since it acknowledged the bytes";
+        let what = "this chunkserver has restarted since it acknowledged the data";
         return Err(Refusal::new(RefusalCode::WrongIncarnation, what));
     }
     let durable =
@@ -246,7 +248,7 @@ async fn punch(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal>
     obey(shared, question.term)?;
     let id = replica(question.replica.as_ref())?;
     if question.holes.len() > HOLES_MAX {
-        return Err(Refusal::new(RefusalCode::BadRequest, "too many holes at once"));
+        return Err(Refusal::new(RefusalCode::BadRequest, "too many holes in one request"));
     }
     shared.found(id).map_err(refusal)?.punch(id, question.holes).await.map_err(refusal)?;
     Ok(Outgoing::new::<calls::Punch>(&pb::PunchReply {}))
@@ -257,7 +259,7 @@ async fn copy(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal> 
     obey(shared, question.term)?;
     // The appends to this server itself need that memory, and few copies run at a time.
     request.memory.pass_on();
-    let busy = |_| Refusal::new(RefusalCode::Busy, "too many copies are under way");
+    let busy = |_| Refusal::new(RefusalCode::Busy, "too many copy jobs are in progress");
     let _permit = shared.copies.try_acquire().map_err(busy)?;
     if let Some((own, mut listens)) = shared.known().server.zip(shared.listens.get().copied()) {
         // Behind a router the server may not reach the address that it advertises.
@@ -272,14 +274,14 @@ async fn copy(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal> 
     let reply =
         mooseng_chunks::copier::copy((&shared.pool, &shared.limits), &question, rests_at).await;
     let bad =
-        || Refusal::new(RefusalCode::BadRequest, "the runs of a copy do not fit their chunks");
+        || Refusal::new(RefusalCode::BadRequest, "the ranges to copy do not fit their chunks");
     Ok(Outgoing::new::<calls::CopyRuns>(&reply.ok_or_else(bad)?))
 }
 
 async fn stat(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal> {
     let question = request.decode::<calls::Stat>()?;
     if question.replicas.len() > STAT_REPLICAS_MAX {
-        return Err(Refusal::new(RefusalCode::BadRequest, "too many replicas at once"));
+        return Err(Refusal::new(RefusalCode::BadRequest, "too many replicas in one request"));
     }
     let mut states = Vec::with_capacity(question.replicas.len());
     for raw in &question.replicas {

@@ -135,7 +135,7 @@ pub enum StartError {
     #[error("{0}")]
     Credential(String),
     /// No data directory was given.
-    #[error("a chunkserver needs at least one data directory: name it under data_dirs")]
+    #[error("a chunkserver needs at least one data directory: set data_dirs")]
     NoDisk,
 }
 
@@ -267,7 +267,7 @@ impl Chunkserver {
         let sought = Vec::from_iter(missing.iter().map(|disk| disk.path.clone()));
         missing.extend(late.iter().map(|(disk, _)| disk.clone()));
         for disk in &missing {
-            tracing::error!("{}: the server starts without this disk: {}", disk.path, disk.why);
+            tracing::error!("{}: starting without this disk: {}", disk.path, disk.why);
         }
         let (stop, stopped) = watch::channel(false);
         let drives = Arc::new(Mutex::new(Arc::new(Drives { open, missing, version: 0 })));
@@ -400,7 +400,7 @@ impl Chunkserver {
         };
         // Work that no task waits for, such as a read whose caller has gone, may still use a disk.
         if tokio::time::timeout(patience, released).await.is_err() {
-            tracing::warn!("stopped while work under way still holds the disks");
+            tracing::warn!("stopped while unfinished operations were still using the disks");
         }
     }
 }
@@ -451,7 +451,7 @@ async fn enter(
         match keeper.enter(patience).await {
             Err(NotAdmitted::Refused(why)) => return Err(StartError::Credential(why)),
             Err(why) => {
-                tracing::warn!("no master has answered for {} s: {why}", patience.as_secs())
+                tracing::warn!("no master has responded for {} s: {why}", patience.as_secs())
             }
             Ok(()) => {}
         }

@@ -175,13 +175,16 @@ impl Link {
         let server = ServerId(reply.server);
         let cluster = Uuid::from_bytes(&reply.cluster);
         let cluster =
-            cluster.filter(|_| server.0 != 0).ok_or("the reply names no server or cluster")?;
+            cluster.filter(|_| server.0 != 0).ok_or("the reply has no server id or cluster id")?;
         if known.cluster.is_some_and(|ours| ours != cluster) {
-            return Err(format!("that master belongs to cluster {cluster}, the disks to another"));
+            return Err(format!(
+                "that master belongs to cluster {cluster}, but the disks belong to a different \
+                 cluster"
+            ));
         }
         if known.server.is_some_and(|ours| ours != server) {
             return Err(format!(
-                "the masters know this server as {server}, its disks name another"
+                "the masters know this chunkserver as {server}, but its disks record a different id"
             ));
         }
         if known.server.is_none() || known.cluster.is_none() {
@@ -285,7 +288,7 @@ impl Link {
             Some(reply) => {
                 match Errno::new(reply.errno) {
                     Errno::ESTALE => {
-                        tracing::info!("the leader asks this chunkserver to register again");
+                        tracing::info!("the leader asked this chunkserver to register again");
                     }
                     errno => {
                         tracing::info!(

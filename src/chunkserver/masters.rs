@@ -113,7 +113,7 @@ impl Masters {
                     self.silent = false;
                     self.other_cluster.clear();
                     if self.outage.ended() {
-                        tracing::info!(master = leader, "a master answers again");
+                        tracing::info!(master = leader, "a master is responding again");
                     }
                     return Some(reply);
                 }
@@ -210,7 +210,8 @@ impl Masters {
             let before = std::mem::replace(&mut silent, hung.is_some());
             if let Some((disk, _)) = hung {
                 if !before {
-                    let what = "does not answer; the start waits for it, without heartbeats";
+                    let what =
+                        "not responding; startup is waiting for this disk and sends no heartbeats";
                     tracing::error!("{disk}: {what}");
                 }
             } else if let Some(reply) = self.ask::<calls::Heartbeat>(&request, heartbeat).await {
@@ -234,7 +235,7 @@ impl Masters {
         // repeated lines.
         if let Some(why) = refusals.and_then(|all| all.first().copied().cloned()) {
             mark!("chunkserver: all masters are another cluster's");
-            self.refuse(format!("{why}; correct the masters' addresses or the data directories"));
+            self.refuse(format!("{why}; correct the master addresses or the data directories"));
         }
     }
 

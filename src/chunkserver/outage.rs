@@ -44,7 +44,7 @@ impl Outage {
         self.logged = true;
         let seconds = now.since(self.since.unwrap_or(now)).as_secs();
         let reasons: Vec<&str> = self.reasons.values().map(String::as_str).collect();
-        Some(format!("no master has answered for {seconds} s: {}", reasons.join("; ")))
+        Some(format!("no master has responded for {seconds} s: {}", reasons.join("; ")))
     }
 
     /// Ends the outage, because a master has answered. Returns whether to log that: only if the
@@ -80,7 +80,7 @@ fn reason(master: &str, error: &CallError) -> String {
         // The reason begins with the address already.
         CallError::NotSent(why) if why.starts_with(master) => why.clone(),
         CallError::Refused(refusal) if refusal.code == RefusalCode::NotLeader => {
-            format!("{master}: it knows no leader, so most masters may be down")
+            format!("{master}: no known leader; the masters may have lost quorum")
         }
         error => format!("{master}: {error}"),
     }
@@ -105,7 +105,7 @@ mod tests {
             lines.extend(outage.failed(times, "a:1", &refused).map(|line| (second, line)));
         }
         let line = |seconds: u64| {
-            let text = format!("no master has answered for {seconds} s: a:1: Connection refused");
+            let text = format!("no master has responded for {seconds} s: a:1: Connection refused");
             (100 + seconds, text)
         };
         assert_eq!(lines, [line(5), line(65), line(125)]);
@@ -131,9 +131,6 @@ mod tests {
         assert_eq!(outage.failed((at(0), at(2)), "a:1", &CallError::Deadline), None);
         let lost = CallError::Refused(Refusal::new(RefusalCode::NotLeader, ""));
         let line = outage.failed((at(3), at(7)), "b:2", &lost).unwrap();
-        assert!(
-            line.contains("for 7 s: a:1: no answer before the deadline; b:2: it knows no leader"),
-            "{line}"
-        );
+        assert!(line.contains("for 7 s: a:1: deadline exceeded; b:2: no known leader"), "{line}");
     }
 }

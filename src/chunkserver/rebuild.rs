@@ -83,7 +83,7 @@ pub(super) async fn rebuild(
         return Ok(pb::RebuildReply { length: work.length, ..Default::default() });
     }
     let Ok(_permit) = shared.rebuilds.try_acquire() else {
-        return Err(Refusal::new(RefusalCode::Busy, "too many rebuilds are under way"));
+        return Err(Refusal::new(RefusalCode::Busy, "too many rebuilds are in progress"));
     };
     let built = work.run().await;
     let corrupt: Vec<pb::ReplicaId> = work
@@ -369,7 +369,7 @@ impl Rebuild<'_> {
         let answer =
             self.shared.pool.call::<calls::Read>(address, &request, vec![], deadline).await;
         let (reply, data) = answer.map_err(|error| {
-            tracing::warn!(%error, source = %id, address, "source of a rebuild cannot be read");
+            tracing::warn!(%error, source = %id, address, "cannot read a rebuild's source replica");
             match error {
                 CallError::Refused(refusal)
                     if matches!(
@@ -386,7 +386,7 @@ impl Rebuild<'_> {
         let holes = if whole { verified(*id, at, &data, &reply.crcs) } else { None };
         let Some(holes) = holes else {
             mark!("chunkserver: corrupt source of a rebuild");
-            tracing::warn!(source = %id, address, at, "source of a rebuild is corrupt");
+            tracing::warn!(source = %id, address, at, "a rebuild's source replica is corrupt");
             return Err(Fault::Corrupt);
         };
         Ok(Piece { data, holes })

@@ -42,7 +42,7 @@ impl Opener {
         let claim =
             tokio::time::timeout(limits.disk_silence_max, self.clone().claim(dir.to_owned()));
         claim.await.unwrap_or_else(|_| {
-            let line = format!("{}: does not answer; check the disk", dir.display());
+            let line = format!("{}: not responding; check the disk", dir.display());
             Err(Unclaimed::unopened(dir.display().to_string(), line))
         })
     }

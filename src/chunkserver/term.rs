@@ -30,7 +30,7 @@ impl Terms {
         let read = |store: &Arc<Store>| {
             let read =
                 codec::read_file::<pb::HighestTerm>(&**store.disk(), FILE, kind::HIGHEST_TERM);
-            let warn = |error: &_| tracing::warn!("{error}; a master will name the term again");
+            let warn = |error: &_| tracing::warn!("{error}; a master will resend the term");
             Some(read.inspect_err(warn).ok()??.term)
         };
         let highest = drives.lock().stores().filter_map(read).max().unwrap_or(0);
@@ -76,7 +76,7 @@ impl Terms {
                         codec::write_file(&**store.disk(), FILE, kind::HIGHEST_TERM, &message)
                     });
                     if let Err(error) = result.await {
-                        tracing::warn!("term {term} not recorded: {error}");
+                        tracing::warn!("cannot save term {term}: {error}");
                     }
                     continue;
                 }

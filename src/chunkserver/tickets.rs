@@ -45,7 +45,7 @@ impl Tickets {
         if epoch > self.epoch() {
             return Err(Refusal::new(
                 RefusalCode::Busy,
-                "this server does not have the ticket's key yet",
+                "this chunkserver has not received the ticket's signing key yet",
             ));
         }
         let keys = self.0.read();

@@ -120,7 +120,11 @@ impl Jobs<'_> {
             let reply = self.link.copy(worker, request).await;
             let reply = reply.unwrap_or_else(|error| pb::CopyReply { error, ..Default::default() });
             if !(1..=len).contains(&reply.len) || !reply.len.is_multiple_of(stripe) {
-                tracing::warn!(%worker, error = reply.error, "a chunkserver has not copied bytes for the mover");
+                tracing::warn!(
+                    %worker,
+                    error = reply.error,
+                    "a chunkserver failed to copy data for compaction or conversion"
+                );
                 job.avoid.extend(reply.failed.into_iter().chain([worker.get()]));
                 return Err(Errno::EIO.into());
             }

@@ -152,9 +152,9 @@ impl Mover<'_> {
                 Err(Stop::Tables(error)) => return Err(error),
                 Err(Stop::Failed(Errno::ECANCELED)) => {}
                 Err(Stop::Failed(errno)) => {
-                    tracing::warn!(%errno, "bytes were not moved; the mover tries again later");
+                    tracing::warn!(%errno, "compaction or conversion failed; will retry later");
                     self.backlog.obstacle =
-                        "the last attempt has failed; the leader's log says why";
+                        "the last attempt failed; see the leader's log for the reason";
                     pause = pause.max(backoff.pause());
                 }
             }
@@ -322,7 +322,7 @@ impl Mover<'_> {
                 bytes += found;
                 let Some(chunk) = view.get::<Chunks>(&id)? else { continue };
                 if !self.link.is_readable(&chunk)? {
-                    self.backlog.obstacle = "some of them cannot be read";
+                    self.backlog.obstacle = "some of the data cannot be read";
                     continue;
                 }
                 runs.extend(self.examine(&view, &chunk)?.runs.remove(&group).unwrap_or_default());

@@ -24,7 +24,7 @@ pub struct Candidate {
 
 /// Fewer servers can take a shard than the layout needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{usable} chunkservers can take a shard, {needed} are needed")]
+#[error("{usable} chunkservers can store a shard, but {needed} are needed")]
 pub struct NoRoom {
     /// Servers that are alive, not draining, not avoided and have space.
     pub usable: usize,

@@ -111,14 +111,16 @@ impl Store {
         let before = self.hung.swap(hangs, Ordering::AcqRel);
         if hangs && !before {
             let disk = self.describe();
-            tracing::error!("{disk}: does not answer; its replicas count as lost until it does");
+            tracing::error!(
+                "{disk}: not responding; its replicas are treated as lost until it responds"
+            );
             let all: Vec<_> = self.lock_replicas().keys().copied().collect();
             self.lock_bad().extend(all);
         }
         let answers = before && !hangs;
         if answers && !self.failed() {
             mark!("store: disk answers again");
-            tracing::warn!("{}: answers again; its replicas count again", self.describe());
+            tracing::warn!("{}: responding again; its replicas are available", self.describe());
             // All replicas were reported as bad when the disk hung. Only the damaged ones still
             // are.
             let good = |id| self.find(id).is_none_or(|replica| !replica.progress().corrupt());

@@ -66,7 +66,7 @@ pub enum StoreError {
     #[error("{0}")]
     Bad(String),
     /// This disk has no replica of that id.
-    #[error("no replica {0} here")]
+    #[error("replica {0} not found")]
     NoSuchReplica(ReplicaId),
     /// An append at another offset than the end of the replica.
     #[error(
@@ -84,7 +84,7 @@ pub enum StoreError {
         sealed: bool,
     },
     /// The replica is shorter than the request needs.
-    #[error("replica {id} has {length} bytes, {wanted} were asked for")]
+    #[error("replica {id} has {length} bytes, but {wanted} were requested")]
     NotDurable {
         /// The replica.
         id: ReplicaId,

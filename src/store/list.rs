@@ -99,7 +99,7 @@ impl DiskList {
             let is_removed = self.removed.iter().any(|old| is_same(old, path));
             if is_removed {
                 tracing::warn!(
-                    "{path} is left out, because its disk was removed; take it out of the settings, or \
+                    "skipping {path} because its disk was removed; delete it from the settings, or \
                      run `mooseng chunkserver add-disk`"
                 );
             }
@@ -167,9 +167,9 @@ fn not_named(missing: Uuid, disks: &[Claimed]) -> DiskError {
     let used = Vec::from_iter(disks.iter().filter(|disk| !disk.is_fresh()));
     let ids = Vec::from_iter(used.iter().map(|disk| disk.uuid().to_string())).join(",");
     let remedy = format!(
-        "mount it and name its directory; if this is a new server with disks of another one, start \
-         it with --join TOKEN and --adopt-disk {ids}; if the missing disk is lost or has moved away, \
-         add --forget-disk {missing}"
+        "mount the disk and specify its directory; if this is a new chunkserver with disks from \
+         another one, start it with --join TOKEN and --adopt-disk {ids}; if the missing disk is \
+         lost or was moved elsewhere, add --forget-disk {missing}"
     );
     let what = format!("this server's disk {missing} is missing");
     DiskError::new(&**used[0].disk(), SUPERBLOCK, &what, &remedy)

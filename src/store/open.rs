@@ -25,7 +25,7 @@ use std::sync::{Arc, OnceLock, Weak};
 /// Most bytes that are read at a time to check blocks.
 pub(super) const PIECE_BYTES: usize = 1 << 20;
 
-const OUT_OF_FILES_REMEDY: &str = "raise the limit of open files, or free memory";
+const OUT_OF_FILES_REMEDY: &str = "raise the open file limit, or free some memory";
 
 /// The chunk store of one disk. Any thread may read. Calls that write come from one thread at a
 /// time, that of the [`Writer`](super::Writer).
@@ -114,7 +114,7 @@ impl Store {
         self.or_fence(CHUNKS, disk.sync_dir(CHUNKS))?;
         if unknown > 0 {
             let disk = disk.describe();
-            tracing::warn!("{disk}/{CHUNKS}: {unknown} files are not replicas and are left alone");
+            tracing::warn!("{disk}/{CHUNKS}: ignoring {unknown} files that are not replicas");
         }
         Ok(())
     }
@@ -163,7 +163,9 @@ impl Store {
             let path = format!("{CHUNKS}/{dir}/{file}");
             if let Err(error) = self.disk().remove(&path) {
                 let disk = self.describe();
-                tracing::warn!("{disk}/{path}: not removed until the next start: {error}");
+                tracing::warn!(
+                    "{disk}/{path}: cannot remove it; will retry at the next start: {error}"
+                );
             }
             return Ok(true);
         }
@@ -173,7 +175,7 @@ impl Store {
             // `review` examines the file again.
             Err(ExamineError::Io(error)) if self.busy(&error).is_none() => {
                 let disk = self.describe();
-                tracing::warn!("{disk}/{}: not readable, counts as damaged: {error}", id.path());
+                tracing::warn!("{disk}/{}: unreadable, treating it as damaged: {error}", id.path());
                 Progress { named: true, fault: Fault::Unread, ..Progress::default() }
             }
             loaded => loaded.map_err(|error| {
@@ -449,7 +451,8 @@ impl Store {
         if self.failure.set(format!("{what}: {error}")).is_ok() {
             let disk = self.describe();
             tracing::error!(
-                "{disk}: {what}: {error}; the disk is out of use, and its replicas are rebuilt elsewhere"
+                "{disk}: {what}: {error}; the disk is out of service, and its replicas will be \
+                 rebuilt elsewhere"
             );
             let all: Vec<ReplicaId> = self.lock_replicas().keys().copied().collect();
             self.lock_bad().extend(all);
@@ -549,7 +552,7 @@ pub(super) enum ExamineError {
     #[error("{0}")]
     Io(io::Error),
     /// The file has a format version that this program does not know.
-    #[error("format version {0} is not known")]
+    #[error("unsupported format version {0}")]
     Version(u16),
 }
 
@@ -566,7 +569,7 @@ impl ExamineError {
     fn remedy(&self) -> &'static str {
         match self {
             ExamineError::Io(_) => OUT_OF_FILES_REMEDY,
-            ExamineError::Version(_) => "start the program version that wrote it",
+            ExamineError::Version(_) => "run the MooseNG version that wrote it",
         }
     }
 }
@@ -579,7 +582,7 @@ pub(super) fn examine(disk: &dyn Disk, id: ReplicaId) -> Result<Found, ExamineEr
         found = look_again(&*file, id, found)?;
     }
     if found.damaged_header {
-        tracing::warn!("{}: damaged header; the CRCs decide which blocks count", id.path());
+        tracing::warn!("{}: damaged header; using the CRCs to find the valid blocks", id.path());
     }
     Ok(found)
 }

@@ -36,7 +36,7 @@ impl Store {
     pub fn probe(&self, record: &pb::DiskRecord, after: Option<ReplicaId>) -> Option<ReplicaId> {
         for name in [SUPERBLOCK, CHUNKS] {
             if self.lacks(name) {
-                self.lose(&format!("`{name}` has vanished from its directory"));
+                self.lose(&format!("`{name}` has disappeared from the data directory"));
                 return None;
             }
         }
@@ -76,7 +76,7 @@ impl Store {
         let Some(replica) = self.find(id) else { return false };
         if replica.progress().fault != Fault::Lost {
             tracing::warn!(
-                "{}/{} has vanished; reporting it to the masters",
+                "{}/{} has disappeared; reporting it to the masters",
                 self.describe(),
                 id.path()
             );

@@ -24,8 +24,8 @@ impl Store {
                 && hole.end <= now.length
         };
         if !now.sealed || !holes.iter().all(whole) {
-            let what = "holes are whole blocks of a sealed replica";
-            return Err(StoreError::Bad(format!("replica {id} is not punched: {what}")));
+            let what = "holes must be whole blocks of a sealed replica";
+            return Err(StoreError::Bad(format!("cannot punch holes in replica {id}: {what}")));
         }
         let file = self.file(&replica)?;
         // Entries that are holes already are written again: a process that was killed may not have

@@ -103,7 +103,7 @@ impl Build {
         self.store.written_bytes.fetch_add(data.len() as u64, std::sync::atomic::Ordering::Relaxed);
         let end = at + data.len() as u64;
         if !end.is_multiple_of(BLOCK) || end > id.len_max() {
-            return Err(StoreError::Bad(format!("replica {id}: not whole blocks")));
+            return Err(StoreError::Bad(format!("replica {id}: data is misaligned or too long")));
         }
         let first = (at / BLOCK) as u32;
         let mut crcs = block_crcs(id.chunk, id.crc_shard(), first, data);
@@ -212,7 +212,7 @@ impl Build {
             .map_err(|e| StoreError::Read(format!("replica {}: {e}", self.id)))?;
         if there != wanted {
             mark!("store: rebuilt replica does not read back");
-            let what = format!("replica {}: bytes from {at} on do not read back", self.id);
+            let what = format!("replica {}: read-back verification failed at offset {at}", self.id);
             return Err(StoreError::Corrupt(what));
         }
         Ok(())
@@ -230,7 +230,11 @@ impl Build {
                 .map_err(|e| StoreError::Read(format!("replica {}: {e}", self.id)))?;
             if let Some(bad) = first_bad(self.id, first as u64 * BLOCK, data, crcs) {
                 mark!("store: rebuilt replica does not read back");
-                let what = format!("replica {}: block {} does not read back", self.id, bad / BLOCK);
+                let what = format!(
+                    "replica {}: read-back verification failed at block {}",
+                    self.id,
+                    bad / BLOCK
+                );
                 return Err(StoreError::Corrupt(what));
             }
         }

@@ -134,8 +134,10 @@ impl Claimed {
         let found = self.superblock();
         if !self.fresh && found.uuid != uuid.bytes() {
             let what = format!("belongs to chunkserver {}", ServerId(found.server));
-            let remedy =
-                format!("if it has moved here, restart with it and --adopt-disk {}", self.id);
+            let remedy = format!(
+                "if the disk was moved here, restart with this disk and --adopt-disk {}",
+                self.id
+            );
             return Err(DiskError::new(&*self.disk, "", &what, &remedy));
         }
         self.update(|new| {
@@ -158,7 +160,7 @@ fn write_superblock(
     superblock: &pb::ChunkDiskSuperblock,
 ) -> Result<(), DiskError> {
     codec::write_file(disk, SUPERBLOCK, kind::CHUNK_DISK_SUPERBLOCK, superblock).map_err(|error| {
-        let remedy = "make the directory writable, with space left";
+        let remedy = "make sure the directory is writable and has free space";
         DiskError::new(disk, SUPERBLOCK, &error.to_string(), remedy)
     })
 }
@@ -253,7 +255,7 @@ pub fn adopt(
     let uuid = match (hosts.first(), guests.first()) {
         (Some(host), _) => host.superblock().uuid,
         (None, Some(guest)) if !knows_masters => {
-            let remedy = "add --join with the word of `mooseng token chunkserver`";
+            let remedy = "add --join with a join token from `mooseng token chunkserver`";
             return Err(DiskError::new(
                 &*guest.disk,
                 "",
@@ -286,7 +288,7 @@ pub fn adopt(
             }
         })?;
         tracing::info!(
-            "{}: has left its former chunkserver, and keeps its replicas",
+            "{}: adopted from its previous chunkserver, with its replicas",
             guest.describe()
         );
     }
@@ -318,12 +320,12 @@ pub fn claim(disk: Arc<dyn Disk>) -> Result<Claimed, Unclaimed> {
     let unclaimed = |error, is_fault| Unclaimed { path: disk.describe(), error, is_fault };
     let lock = disk.lock(LOCK).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => {
-            let remedy = "name each directory only once, and none that another chunkserver uses";
-            let in_use = || refuse(LOCK, "in use by a live process", remedy);
+            let remedy = "list each directory only once, and do not share one between chunkservers";
+            let in_use = || refuse(LOCK, "in use by a running process", remedy);
             unclaimed(refusal_of_master(&*disk).unwrap_or_else(in_use), false)
         }
         _ => {
-            let remedy = "give a directory that exists and is writable";
+            let remedy = "specify a directory that exists and is writable";
             unclaimed(refuse("", &error.to_string(), remedy), true)
         }
     })?;
@@ -333,7 +335,7 @@ pub fn claim(disk: Arc<dyn Disk>) -> Result<Claimed, Unclaimed> {
             return unclaimed(refusal, false);
         }
         let line = if error.is_damage() {
-            format!("{error}; start the program version that wrote it, or {SET_ASIDE}")
+            format!("{error}; run the MooseNG version that wrote it, or {SET_ASIDE}")
         } else {
             format!("{error}; check the disk and its permissions")
         };
@@ -351,7 +353,7 @@ pub fn claim(disk: Arc<dyn Disk>) -> Result<Claimed, Unclaimed> {
     let is_id = |id: &bytes::Bytes| Uuid::from_bytes(id).is_some();
     let is_whole = fresh || (is_id(&superblock.uuid) && superblock.disks.iter().all(is_id));
     let Some(id) = Uuid::from_bytes(&superblock.disk).filter(|_| is_whole) else {
-        return Err(unclaimed(refuse(SUPERBLOCK, "names no server or disk", SET_ASIDE), true));
+        return Err(unclaimed(refuse(SUPERBLOCK, "has no server or disk id", SET_ASIDE), true));
     };
     // Punching holes rewrites the CRC table, and a full disk must be able to punch holes.
     disk.keep_blocks();
@@ -369,11 +371,11 @@ fn refusal_of_master(disk: &dyn Disk) -> Option<DiskError> {
         None => "a master that has not joined a cluster yet".to_owned(),
     };
     let what = format!("this is the data directory of {whose}");
-    Some(DiskError::new(disk, "", &what, "give the chunkserver directories of its own"))
+    Some(DiskError::new(disk, "", &what, "give the chunkserver its own directories"))
 }
 
 fn refuse_unless_empty(disk: &dyn Disk) -> Result<(), DiskError> {
-    let remedy = "give an empty directory, or the one that belongs to this server";
+    let remedy = "specify an empty directory, or one that belongs to this chunkserver";
     let listed = |dir: &str| {
         disk.list(dir).map_err(|error| DiskError::new(disk, dir, &error.to_string(), remedy))
     };
@@ -384,7 +386,7 @@ fn refuse_unless_empty(disk: &dyn Disk) -> Result<(), DiskError> {
     }
     let chunks = super::format::CHUNKS;
     if names.iter().any(|name| name == chunks) && !listed(chunks)?.is_empty() {
-        let what = "holds replicas, but the superblock beside it is missing";
+        let what = "contains replicas, but the disk's superblock is missing";
         return Err(DiskError::new(disk, chunks, what, SET_ASIDE));
     }
     Ok(())
@@ -414,15 +416,17 @@ fn check_owner(disks: &[Claimed]) -> Result<(), DiskError> {
         let refuse =
             |what: &str, remedy: &str| Err(DiskError::new(&*disk.disk, SUPERBLOCK, what, remedy));
         if !seen.insert(disk.uuid()) {
-            return refuse("this disk was given twice, or is a copy", "name each disk once");
+            return refuse("this disk is listed twice, or is a copy", "list each disk once");
         }
         if !disk.fresh && disk.superblock().uuid != first.superblock().uuid {
             let [owner, other] = [disk, first].map(|one| ServerId(one.superblock().server));
             let path = first.describe();
-            let what = format!("belongs to chunkserver {owner}, {path} to another one ({other})");
+            let what = format!(
+                "belongs to chunkserver {owner}, but {path} belongs to a different one ({other})"
+            );
             let remedy = format!(
-                "give each chunkserver its own disks; or if this disk has moved here, add \
-                 --adopt-disk {}; if {path} has, --adopt-disk {}",
+                "give each chunkserver its own disks; if this disk was moved here, add \
+                 --adopt-disk {}; if {path} was moved here, add --adopt-disk {}",
                 disk.uuid(),
                 first.uuid()
             );

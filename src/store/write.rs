@@ -345,7 +345,7 @@ impl Store {
         };
         let new = not_durable(&self.lock_dirs());
         let failed =
-            |e: io::Error| self.busy(&e).unwrap_or_else(|| self.fence("sync of a directory", &e));
+            |e: io::Error| self.busy(&e).unwrap_or_else(|| self.fence("sync directory", &e));
         if new.iter().any(|dir| dirs.contains(dir)) {
             self.disk().sync_dir(CHUNKS).map_err(failed)?;
             // Marks only the directories listed above: one created after the sync began may not be

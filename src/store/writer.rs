@@ -283,7 +283,9 @@ impl Writer {
         let store = self.store.clone();
         if let Err(error) = seam::blocking(move || store.close()).await {
             let disk = self.store.describe();
-            tracing::warn!("{disk}: not closed cleanly, the next start checks more: {error}");
+            tracing::warn!(
+                "{disk}: not closed cleanly; the next start will run extra checks: {error}"
+            );
         }
     }
 

@@ -55,7 +55,7 @@ fn check_ranges(question: &pb::ReadRequest) -> Result<(), Refusal> {
         && question.bytes() <= FRAME_PAYLOAD_BYTES_MAX as u64
         && question.ranges().all(is_whole);
     if !question.further.is_empty() && !is_valid_list {
-        let why = "a list of ranges is too long, or has parts of blocks";
+        let why = "the list of ranges is too long or is not block-aligned";
         return Err(Refusal::new(RefusalCode::BadRequest, why));
     }
 
@@ -63,7 +63,7 @@ fn check_ranges(question: &pb::ReadRequest) -> Result<(), Refusal> {
     if is_closed(&ReadRange { offset: question.offset, len: question.len })
         || guard!(TICKET_OPENS_FURTHER_RANGES, question.further.iter().any(is_closed))
     {
-        return Err(Refusal::new(RefusalCode::Unproven, "the ticket is for other bytes"));
+        return Err(Refusal::new(RefusalCode::Unproven, "the ticket does not cover this range"));
     }
     Ok(())
 }

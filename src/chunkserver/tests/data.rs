@@ -185,7 +185,7 @@ async fn a_directory_in_use_and_a_port_in_use_are_refused() {
     let node = Node::new(1).await;
     let again = Chunkserver::start(config(&[]), vec![node.dir.disk("disk0")]).await;
     let error = again.err().expect("refused").to_string();
-    assert!(error.contains("in use by a live process"), "{error}");
+    assert!(error.contains("in use by a running process"), "{error}");
     let other = TempDir::new();
     let taken = ChunkserverConfig { listen: node.address.clone(), ..config(&[]) };
     let error = Chunkserver::start(taken, vec![other.disk("disk0")]).await.err().expect("refused");
