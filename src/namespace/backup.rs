@@ -32,31 +32,33 @@ pub enum BackupError {
     #[error("{0}; check the path, its permissions and the free space")]
     Disk(#[from] io::Error),
     /// The file is something else.
-    #[error("this is no backup of MooseNG: name a file that `mooseng backup` has written")]
+    #[error("not a MooseNG metadata backup: specify a file written by `mooseng backup`")]
     Foreign,
     /// Another file has the name that the backup should get.
-    #[error("this file is no backup of this cluster, and is not replaced: choose another name")]
+    #[error(
+        "refusing to overwrite a file that is not a backup of this cluster: choose another name"
+    )]
     Taken,
     /// The file is encrypted, and no key was given.
-    #[error("the backup is encrypted: name the file with its key by --key")]
+    #[error("the backup is encrypted: specify the encryption key file with --key")]
     Encrypted,
     /// The key does not open the file.
-    #[error("the backup {0}: use another key or another backup")]
+    #[error("the backup {0}: use a different encryption key or another backup")]
     Unsealed(#[from] Unsealed),
     /// The file ends before its last piece.
-    #[error("the backup is cut short: copy it again, or use another one")]
+    #[error("the backup is truncated: copy it again, or use another one")]
     Short,
     /// Bytes of the file have changed.
     #[error("the backup is damaged ({0}): copy it again, or use another one")]
     Damaged(String),
     /// The rows follow these rules, which this program does not know.
-    #[error("the backup is of a newer version (rules {0}): use that version")]
+    #[error("the backup was written by a newer version (feature level {0}): use that version")]
     Newer(u32),
     /// A build between two releases has written the rows.
     #[error("the backup {0}")]
     Unreleased(#[from] mooseng_core::posix::UnreleasedRules),
     /// The rows cannot be written as tables.
-    #[error("the backup's rows cannot be stored: {0}")]
+    #[error("cannot store the backup's metadata: {0}")]
     Tables(#[from] TableError),
 }
 
@@ -202,7 +204,7 @@ impl Writer {
     /// Verifies the state hash, and gives the file its name, durably. Returns its length, bytes.
     fn finish(self, name: &str) -> Result<u64, BackupError> {
         if self.lacks != 0 {
-            return Err(damaged("the master's rows do not match its state hash"));
+            return Err(damaged("the master's metadata does not match its state hash"));
         }
         self.file.sync_data()?;
         self.disk.rename(&self.temporary, name)?;
@@ -268,7 +270,7 @@ impl Backup {
         }
         if hash != self.head.state_hash || at != self.file.len()? {
             return Err(damaged(
-                "its rows do not match its state hash, or other bytes follow them",
+                "its metadata does not match its state hash, or is followed by extra data",
             ));
         }
         Ok(())
@@ -320,7 +322,7 @@ fn piece_at(file: &dyn DiskFile, at: u64) -> Result<(BackupPiece, u64), BackupEr
                 return Err(BackupError::Foreign);
             }
             Err(error) => {
-                return Err(damaged(format!("in the piece that begins at byte {at}: {error}")));
+                return Err(damaged(format!("in the record at byte {at}: {error}")));
             }
         }
     }

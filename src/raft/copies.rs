@@ -47,11 +47,13 @@ impl Core {
         let is_caller =
             |it: &super::Member| it.node.0 == caller && Some(it.incarnation) == incarnation;
         if !self.members().iter().any(is_caller) {
-            let why = format!("master {caller} is no member with this data directory");
+            let why = format!(
+                "master {caller} is not a member, or joined with a different data directory"
+            );
             return Err(Refusal::new(RefusalCode::WrongIncarnation, why));
         }
         if !matches!(self.shared.integrity.state(), TablesState::Sound | TablesState::Damaged) {
-            return Err(Refusal::new(RefusalCode::Busy, "the tables here are in doubt too"));
+            return Err(Refusal::new(RefusalCode::Busy, "this master's metadata is also suspect"));
         }
 
         let OpenCopy { meta, view, .. } = self.open_copy(caller, &request.id)?;
@@ -60,7 +62,7 @@ impl Core {
         let cut = cut.ok_or_else(|| Refusal::new(RefusalCode::ShuttingDown, ""))?;
         let (rows, last_key) = cut.map_err(|error| {
             self.tables_failed(&error);
-            Refusal::new(RefusalCode::DiskFailed, "the tables here have failed too")
+            Refusal::new(RefusalCode::DiskFailed, "this master cannot read its metadata either")
         })?;
 
         let last_key = last_key.unwrap_or_default().into();
@@ -70,7 +72,7 @@ impl Core {
 
     /// The copy `id`, or a new one if that is empty.
     fn open_copy(&self, caller: u64, id: &str) -> Result<OpenCopy, Refusal> {
-        let gone = || Refusal::new(RefusalCode::Busy, "this master has no such copy");
+        let gone = || Refusal::new(RefusalCode::Busy, "no such metadata transfer");
         if !id.is_empty() {
             let mut all = self.copies.0.lock();
             let copy = all.get_mut(&caller).filter(|copy| copy.meta.id == id).ok_or_else(gone)?;
@@ -166,7 +168,7 @@ impl Source<'_> {
         let meta = reply.meta.unwrap_or_default();
         let last = opt_id_from_pb(&meta.last_log).map_err(malformed)?;
         Ok(Piece {
-            last: last.ok_or_else(|| malformed("the copy covers no entry".to_owned()))?,
+            last: last.ok_or_else(|| malformed("the metadata covers no log entry".to_owned()))?,
             members: membership_from_pb(&meta.membership.unwrap_or_default()).map_err(malformed)?,
             state_hash: meta.state_hash,
             rows,

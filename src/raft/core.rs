@@ -108,7 +108,7 @@ impl Core {
     /// A read of the tables has failed. Damage quarantines this master, and any other error ends it.
     pub fn tables_failed(&self, error: &TableError) {
         if !self.shared.quarantine_for(error) {
-            (self.fatal)(&format!("tables: {error}"));
+            (self.fatal)(&format!("metadata database: {error}"));
         }
     }
 
@@ -116,7 +116,7 @@ impl Core {
     pub(super) fn fail(&self, why: &str) {
         self.shared.stop_checkpoints();
         if !self.stopping.swap(true, Ordering::Relaxed) {
-            let line = format!("master {} stops: {why}", self.node.0);
+            let line = format!("master {} is stopping: {why}", self.node.0);
             tracing::error!("{line}");
             (self.fatal)(&line);
         }

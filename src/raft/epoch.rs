@@ -45,7 +45,7 @@ impl Epoch {
         };
         Err(Refusal::new(
             code,
-            format!("the caller is of epoch {callers}, this master of {}", self.own),
+            format!("the caller is in epoch {callers}, but this master is in epoch {}", self.own),
         ))
     }
 

@@ -35,8 +35,8 @@ pub enum ExportError {
     Malformed(String),
     /// The directory has only the states before the entries from `first` to `last`.
     #[error(
-        "this directory has only the states before the entries {first} to {last}: choose one of \
-         these, or export from another master"
+        "this directory can only export the state before one of the log entries {first} to {last}: \
+         choose an entry in that range, or export from another master"
     )]
     OutOfRange { first: u64, last: u64 },
 }
@@ -66,7 +66,7 @@ pub fn state_before(
     while index + 1 < before {
         let next = LogIndex(index + 1);
         let stored = wal.read(next, LogIndex(next.0 + 1), usize::MAX)?.pop();
-        let stored = stored.ok_or(ExportError::Malformed(format!("the log lacks entry {next}")))?;
+        let stored = stored.ok_or(ExportError::Malformed(format!("log entry {next} is missing")))?;
         let entry = entry_from_bytes(id_from_wal(stored.id), stored.payload);
         let entry = entry.map_err(ExportError::Malformed)?;
 

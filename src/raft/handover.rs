@@ -73,8 +73,9 @@ impl Rounds {
             tracing::warn!(
                 off_ms,
                 masters_near = ?near,
-                "the wall clock of this master is far from the masters' median: commands get the \
-                 median as their time, and a master with a correct clock is asked to lead"
+                "this master's wall clock is far from the median of the masters' clocks; \
+                 timestamping commands with the median and asking a master with a correct clock to \
+                 take over as leader"
             );
         }
         let Some(_done) = attempt(core, &near).await else {
@@ -157,7 +158,7 @@ async fn hand_over(core: &Core, near: &[u64]) {
 async fn ask_to_stand(core: &Core, term: Term, node: u64, last: LogId) -> Result<(), CallError> {
     let member = core.members().into_iter().find(|member| member.node.0 == node);
     let Some(member) = member else {
-        return Err(CallError::NotSent("the master has left the group".to_owned()));
+        return Err(CallError::NotSent("the master has left the Raft group".to_owned()));
     };
     let request = pb::StandRequest {
         term: term.0,

@@ -63,8 +63,8 @@ impl Core {
             && holders(self.order_all(MasterOrder::Hold).await.map_err(refused)?) == before
         {
             return Err(ProposeError::Refused(format!(
-                "only {leaving} holds the upgrade: start or upgrade another master first, or run \
-                 `mooseng upgrade finalize`"
+                "{leaving} is the only master that keeps the upgrade on hold: start or upgrade \
+                 another master first, or run `mooseng upgrade finalize`"
             )));
         }
         Ok(())
@@ -78,7 +78,7 @@ impl Core {
 
         mark!("raft: hold of an upgrade adopted");
         if let Err(error) = self.set_hold(true).await {
-            tracing::warn!(%error, "cannot create {HOLD}; the next round tries again");
+            tracing::warn!(%error, "cannot create {HOLD}; will retry");
         }
     }
 }

@@ -127,7 +127,8 @@ async fn judge(core: &Core, answers: &[(Member, Answer)]) {
     let tally = Tally::take(core, index).await;
     let Some(own) = tally.0.get(&core.node.0).copied() else { return };
     let others = Vec::from_iter(tally.differing_from(own).map(|node| format!("m{node}")));
-    let text = format!("after entry {index} the tables differ from those of {}", others.join(", "));
+    let text =
+        format!("after log entry {index}, the metadata differs from that on {}", others.join(", "));
     match tally.majority(core) {
         Some(common) if common != own => integrity.quarantine(Cause::Outvoted, text),
         Some(_) => integrity.note_dispute(None),

@@ -62,7 +62,7 @@ struct Notes {
 
 impl Notes {
     fn note_repair(&mut self, what: String) {
-        tracing::warn!("the tables of this master are repaired; the fault was: {what}");
+        tracing::warn!("repaired this master's metadata; the fault was: {what}");
         self.repaired = Some((seam::now(), what));
         self.repairs += 1;
     }
@@ -91,7 +91,7 @@ impl Integrity {
         }
 
         mark!("raft: master quarantined");
-        tracing::error!("{text}; this master stops serving until it has rebuilt its tables");
+        tracing::error!("{text}; this master stops serving until it has rebuilt its metadata");
         notes.quarantine = Some(Finding { cause, text });
         notes.is_replaced = false;
         self.is_quarantined.store(true, Ordering::Relaxed);
@@ -128,14 +128,14 @@ impl Integrity {
     pub fn note_obstacle(&self, why: String) {
         let mut notes = self.notes.lock();
         if notes.obstacle.as_ref() != Some(&why) {
-            tracing::warn!("this master cannot rebuild its tables yet: {why}");
+            tracing::warn!("this master cannot rebuild its metadata yet: {why}");
             notes.obstacle = Some(why);
         }
     }
 
     /// Records damage with which this master goes on serving.
     pub fn note_damage(&self, what: String) {
-        tracing::error!("the tables of this master are damaged: {what}");
+        tracing::error!("this master's metadata is damaged: {what}");
         self.notes.lock().damage = Some(what);
     }
 
@@ -153,7 +153,9 @@ impl Integrity {
         let before = std::mem::replace(&mut self.notes.lock().dispute, dispute.clone());
         if let (None, Some(what)) = (before, dispute) {
             mark!("raft: tables disputed");
-            tracing::error!("{what}, and no majority agrees; nothing is replaced");
+            tracing::error!(
+                "{what}, and no quorum agrees on one version; no metadata will be replaced"
+            );
             self.order_scrub();
         }
     }
@@ -192,7 +194,7 @@ impl Integrity {
         let notes = self.notes.lock();
         let ms_since = |at: Mono| seam::now().since(at).as_millis() as u64;
         let quarantine = notes.quarantine.as_ref().map(|finding| match &notes.obstacle {
-            Some(why) => format!("{}; it cannot rebuild them yet: {why}", finding.text),
+            Some(why) => format!("{}; it cannot rebuild its metadata yet: {why}", finding.text),
             None => finding.text.clone(),
         });
         let present = quarantine.or(notes.dispute.clone()).or(notes.damage.clone());

@@ -164,7 +164,7 @@ pub enum ProposeError {
     #[error("not the leader")]
     NotLeader(Option<String>),
     /// Certainly not executed: the queue is full.
-    #[error("too many proposals are waiting")]
+    #[error("too many proposals are queued")]
     Busy,
     /// Certainly not executed: the proposal is not allowed.
     #[error("refused: {0}")]
@@ -173,7 +173,7 @@ pub enum ProposeError {
     #[error("outcome unknown: {0}")]
     Unknown(String),
     /// Perhaps executed, now or later.
-    #[error("no answer before the deadline")]
+    #[error("deadline exceeded")]
     Deadline,
 }
 

@@ -398,7 +398,7 @@ pub fn describe_failure(entry: &LogId, why: &dyn std::fmt::Display) -> String {
 
 /// The last entry and the membership of a checkpoint.
 pub fn checkpoint_position(meta: &pb::CheckpointMeta) -> Result<(LogId, Members), String> {
-    let last = meta.last_applied.as_ref().ok_or("the checkpoint names no last entry")?;
+    let last = meta.last_applied.as_ref().ok_or("the checkpoint has no last log entry")?;
     let members = meta.membership.as_ref().map(membership_from_pb).transpose()?;
     Ok((id_from_pb(last)?, members.unwrap_or_default()))
 }
@@ -502,11 +502,11 @@ impl Builder {
                 Ok(finished) => return Ok(Some(finished)),
                 Err(error) if error.is_full() => {
                     mark!("raft: checkpoint tried again");
-                    tracing::warn!("a checkpoint waits for disk space: {error}");
+                    tracing::warn!("a checkpoint is waiting for disk space: {error}");
                 }
                 Err(error) if guard!(SHORTAGE_FENCES_LOG, error.is_out_of_files()) => {
                     mark!("raft: checkpoint waits for a descriptor");
-                    tracing::warn!("a checkpoint waits for a file descriptor: {error}");
+                    tracing::warn!("a checkpoint is waiting for a file descriptor: {error}");
                 }
                 Err(error) if self.shared.quarantine_for(&error) => return Ok(None),
                 Err(error) => {
@@ -575,7 +575,7 @@ impl RaftStateMachine<Types> for Applier {
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotBody>, StorageError<u64>> {
-        Err(snapshot_error("snapshots are received by calls of the node, not by openraft"))
+        Err(snapshot_error("snapshots are received by the node's own handler, not by openraft"))
     }
 
     async fn install_snapshot(

@@ -81,7 +81,7 @@ pub enum NotJoined {
     #[error("{0}")]
     AddressTaken(String),
     /// Another attempt may succeed.
-    #[error("no master accepted this one: {0}")]
+    #[error("no master accepted the join request: {0}")]
     Failed(String),
 }
 
@@ -96,7 +96,7 @@ pub async fn join(
 ) -> Result<Joined, NotJoined> {
     // An older leader would give an observer a vote.
     let rules = if request.observer { Feature::Regions.since() } else { 0 };
-    let mut last_error = "no master is known".to_owned();
+    let mut last_error = "no master address is known".to_owned();
     let mut backoff = Backoff::constant(limits.retry_pause_max);
     for master in masters {
         let mut target = master.clone();
@@ -153,10 +153,10 @@ pub async fn add(
     // before they are in the log.
     if !is_founded(core)? {
         mark!("raft: a master is to join a cluster that is being founded");
-        return Err(ProposeError::Refused("the cluster is being founded: ask again".to_owned()));
+        return Err(ProposeError::Refused("the cluster is being created: try again".to_owned()));
     }
     if observer && !Feature::Regions.is_in(core.shared.rules()) {
-        let why = "not all masters know observers: upgrade them";
+        let why = "some masters do not support observers: upgrade them";
         return Err(ProposeError::Refused(why.to_owned()));
     }
     let command = pb::RegisterMasterCmd {
@@ -238,7 +238,7 @@ fn check_majority(core: &Core, voters: &BTreeSet<u64>) -> Result<(), ProposeErro
     let silent = voters.len() - voters.iter().filter(answers).count();
     if silent * 2 >= voters.len() {
         return Err(ProposeError::Refused(format!(
-            "{silent} of {} voters do not answer, so no change can be committed: start them",
+            "{silent} of {} voters are unreachable, so no change can be committed: start them",
             voters.len()
         )));
     }
@@ -302,7 +302,10 @@ pub async fn run(core: Arc<Core>) {
         tokio::time::sleep(core.limits.heartbeat * 2).await;
         if let Some(node) = replaced_member(&core) {
             match remove(&core, node).await {
-                Ok(()) => tracing::info!(%node, "removed a master: a newer one has its address"),
+                Ok(()) => tracing::info!(
+                    %node,
+                    "removed a master because a newer one has its address"
+                ),
                 Err(error) => tracing::info!(%node, %error, "cannot remove a replaced master yet"),
             }
         }
@@ -315,9 +318,9 @@ pub async fn run(core: Arc<Core>) {
                 core.raft.change_membership(ChangeMembers::AddVoterIds(none.clone()), false)
             });
             match changed.await {
-                Ok(()) => tracing::info!("completed an interrupted change of the membership"),
+                Ok(()) => tracing::info!("completed an interrupted membership change"),
                 Err(error) => {
-                    tracing::info!(%error, "the interrupted change is not complete yet")
+                    tracing::info!(%error, "cannot complete the interrupted membership change yet")
                 }
             }
         }
@@ -325,8 +328,8 @@ pub async fn run(core: Arc<Core>) {
         if !moved.is_empty() {
             let set = || core.raft.change_membership(ChangeMembers::SetNodes(moved.clone()), false);
             match change(&core, set).await {
-                Ok(()) => tracing::info!("the group has recorded the new addresses of masters"),
-                Err(error) => tracing::info!(%error, "cannot record new addresses yet"),
+                Ok(()) => tracing::info!("recorded the new master addresses"),
+                Err(error) => tracing::info!(%error, "cannot record the new master addresses yet"),
             }
         }
         if let Some(node) = learner_to_promote(&core) {
@@ -335,8 +338,8 @@ pub async fn run(core: Arc<Core>) {
                 core.raft.change_membership(voters, false)
             });
             match changed.await {
-                Ok(()) => tracing::info!(%node, "a master has become a voter"),
-                Err(error) => tracing::info!(%node, %error, "cannot make a master a voter yet"),
+                Ok(()) => tracing::info!(%node, "promoted a master to voter"),
+                Err(error) => tracing::info!(%node, %error, "cannot promote a master to voter yet"),
             }
         }
     }

@@ -152,7 +152,7 @@ impl Peers {
         let vote = vote_from_pb(&request.vote).map_err(CallError::NotSent)?;
         let is_stalled = || request.heads.is_empty() && self.is_stalled(vote.leader_id.node_id);
         if self.reach.is_silent(vote.leader_id.term) || is_stalled() {
-            return Err(CallError::NotSent("this master lets another one lead".to_owned()));
+            return Err(CallError::NotSent("this master is giving up leadership".to_owned()));
         }
         self.contact.note_sent(vote, target.0, request.commit.map_or(0, |commit| commit.index));
         let rules = rules.max(self.rules());
@@ -166,8 +166,12 @@ impl Peers {
             self.reach.note_entries(target.0, is_unanswered);
         }
         match (self.contact.note_failure(target.0, answer.is_err()), &answer) {
-            (true, Err(error)) => tracing::warn!(%target, %error, "a master takes no log entries"),
-            (true, Ok(_)) => tracing::info!(%target, "a master takes log entries again"),
+            (true, Err(error)) => tracing::warn!(
+                %target,
+                %error,
+                "a master is not accepting log entries"
+            ),
+            (true, Ok(_)) => tracing::info!(%target, "a master is accepting log entries again"),
             (false, _) => {}
         }
         let (reply, _) = answer?;
@@ -518,7 +522,7 @@ impl Link {
                 after = Some(reply.last_key.to_vec());
                 sent = FuturesOrdered::new();
             } else if reply.next_offset < received {
-                return Err(malformed(format!("expects offset {}", reply.next_offset)).into());
+                return Err(malformed(format!("expected offset {}", reply.next_offset)).into());
             }
         }
     }
@@ -540,7 +544,7 @@ async fn cut(
         let why = "a checkpoint needs the disk space of this snapshot".to_owned();
         return Err(unreachable(&CallError::NotSent(why)).into());
     }
-    let in_doubt = || unreachable(&CallError::NotSent("the tables are corrupt".to_owned()));
+    let in_doubt = || unreachable(&CallError::NotSent("the metadata is corrupt".to_owned()));
     if shared.integrity.is_quarantined() {
         return Err(in_doubt().into());
     }
@@ -576,7 +580,7 @@ impl RaftNetwork<Types> for Link {
         let in_order = begins_there && holds_prev;
         if !in_order && !rpc.entries.is_empty() {
             mark!("raft: entries that do not follow are not sent");
-            let why = CallError::NotSent("the log has changed meanwhile".to_owned());
+            let why = CallError::NotSent("the log changed in the meantime".to_owned());
             return Err(RPCError::Unreachable(unreachable(&why)));
         }
         let (request, payload) = self.append_request(&rpc);

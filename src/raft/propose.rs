@@ -197,7 +197,7 @@ fn answer(
     let failed = match result {
         // An entry has at least one proposal, so this master has not applied it.
         Some(Ok(response)) if response.data.is_empty() => {
-            ProposeError::Unknown("the tables of this master are being rebuilt".to_owned())
+            ProposeError::Unknown("this master's metadata is being rebuilt".to_owned())
         }
         Some(Ok(response)) => {
             let term = Term(response.log_id.leader_id.term);
@@ -212,11 +212,13 @@ fn answer(
         // elected. The new leader may still commit that entry.
         Some(Err(ClientWriteError::ForwardToLeader(_))) => {
             let leader = core.leader().map_or("unknown".to_owned(), |(_, address)| address);
-            ProposeError::Unknown(format!("this master no longer leads; the leader is {leader}"))
+            ProposeError::Unknown(format!(
+                "this master is no longer the leader; the leader is {leader}"
+            ))
         }
         Some(Err(error)) => ProposeError::Unknown(error.to_string()),
         None => ProposeError::Unknown(
-            "this master no longer leads, has no majority or is shutting down".to_owned(),
+            "this master is no longer the leader, has no quorum, or is shutting down".to_owned(),
         ),
     };
     for answer in answers {

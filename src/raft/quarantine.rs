@@ -32,8 +32,8 @@ const DEADLOCK: Duration = Duration::from_secs(5);
 
 /// What an operator can do about an entry that no master can apply.
 pub const ENTRY_REMEDY: &str = "install a version that fixes this; or stop the masters, save the \
-                                state before that entry with `mooseng-master --data DIR --export \
-                                FILE`, and go on with `mooseng restore FILE`";
+    state before that entry with `mooseng-master --data DIR --export FILE`, and restore it with \
+    `mooseng restore FILE`";
 
 /// Runs for the life of the node.
 pub async fn run(core: Arc<Core>) {
@@ -76,8 +76,8 @@ async fn repair(core: &Core, may_restart_help: bool) -> Result<(), String> {
             // The sound masters need entries that only this one has, and it cannot lead.
             Err(_) if is_deadlocked && cause == Cause::Damage && may_restart_help => {
                 return Err(format!(
-                    "{text}; the sound masters are behind and have no leader; start it again, which \
-                     repairs damage in memory"
+                    "{text}; the healthy masters are behind and have no leader; restart this \
+                     master, which repairs in-memory damage"
                 ));
             }
             // A learner that is down may never come back, and only a leader could remove it.
@@ -85,8 +85,8 @@ async fn repair(core: &Core, may_restart_help: bool) -> Result<(), String> {
                 return Err(match cause {
                     Cause::Entry => format!("{text}; {ENTRY_REMEDY}"),
                     _ => format!(
-                        "{text}; start it again, which repairs damage in memory; if the damage \
-                         stays, go on from a backup with `mooseng restore`"
+                        "{text}; restart this master, which repairs in-memory damage; if the \
+                         damage persists, restore a metadata backup with `mooseng restore`"
                     ),
                 });
             }
@@ -125,7 +125,10 @@ async fn record(core: &Core, finding: &Finding) {
         disk.sync_dir("")
     };
     if let Some(Err(error)) = core.shared.work.run(write).await {
-        tracing::warn!(%error, "cannot write {MARKER}; after a restart the fault must be found again");
+        tracing::warn!(
+            %error,
+            "cannot write {MARKER}; the fault will have to be detected again after a restart"
+        );
     }
 }
 
@@ -182,14 +185,14 @@ impl Suspicion {
     pub async fn examine(config: &RaftConfig) -> Option<Suspicion> {
         let (disk, limits) = (config.disk.clone(), config.limits.clone());
         let text = read_marker(&*disk)?;
-        tracing::warn!("the tables are verified, because the last process has found: {text}");
+        tracing::warn!("verifying the metadata because the previous run found a fault: {text}");
 
         let verify = move || -> Result<(), TableError> {
             let (mut db, _) = Db::open(disk, TABLES, &limits)?;
             let sum = db.levels().hash_of_rows();
             db.retire();
             if sum? != db.hash() {
-                return Err(TableError::Mismatch("the rows do not add up to the state hash"));
+                return Err(TableError::Mismatch("the rows do not match the state hash"));
             }
             Ok(())
         };

@@ -99,7 +99,7 @@ pub async fn run(core: Arc<Core>) {
             if now.since(*since) >= DOUBT_TIME && !std::mem::replace(is_logged, true) {
                 tracing::warn!(
                     master = node,
-                    "small packets reach a master and large ones do not; check the MTU of both \
+                    "small packets reach a master but large ones do not; check the MTU of both \
                      machines and of the switch ports between them"
                 );
             }
@@ -119,7 +119,9 @@ pub async fn run(core: Arc<Core>) {
         reach.0.lock().is_unfit = true;
         if core.is_leader() && now >= rested_at {
             mark!("raft: a leader whose large packets vanish gives way");
-            tracing::warn!("large packets reach no majority; this master lets another one lead");
+            tracing::warn!(
+                "large packets do not reach a quorum; this master is giving up leadership"
+            );
             // A handover would need a follower with the whole log, and the last entries may not
             // reach any.
             reach.0.lock().silent = (term.0, now + election_time(&core.limits));

@@ -29,19 +29,19 @@ const START_PATIENCE: Duration = Duration::from_secs(20);
 /// Why the tables were not rebuilt.
 #[derive(Debug, thiserror::Error)]
 pub enum Obstacle {
-    #[error("no master with sound tables answers")]
+    #[error("no master with intact metadata is reachable")]
     NoSoundMaster,
-    #[error("the other masters are of a version that cannot send a copy")]
+    #[error("the other masters run a version that cannot send their metadata")]
     OnlyOlderMasters,
-    #[error("the sound masters have not applied entry {0}")]
+    #[error("the healthy masters have not applied log entry {0}")]
     Behind(u64),
-    #[error("its log lacks entries that the leader has yet to send")]
+    #[error("its log is missing entries that the leader has not sent yet")]
     LogBehind,
     #[error("the other masters disagree about the state")]
     Disputed,
-    #[error("the copy has broken off: {0}")]
+    #[error("the metadata transfer was interrupted: {0}")]
     Call(#[from] CallError),
-    #[error("the copy cannot be stored: {0}")]
+    #[error("cannot store the received metadata: {0}")]
     Tables(#[from] TableError),
     #[error("this master is shutting down")]
     Stopping,
@@ -120,7 +120,7 @@ async fn replace_from(core: &Core, source: &Source<'_>, node: NodeId) -> Result<
     }
     vet_position(core, &last)?;
 
-    tracing::info!(master = %node, "this master copies the tables of another one");
+    tracing::info!(master = %node, "copying the metadata from another master");
     let received = download(source, first, install, &shared.work).await?;
     core.log.announce_install(&last).await.map_err(failed)?;
 
@@ -188,7 +188,7 @@ async fn replay(core: &Core) -> Result<(), Obstacle> {
     while let Some(missing) = shared.missing_entries() {
         let entries = core.log.read_some(missing).map_err(Obstacle::Failed)?;
         if entries.is_empty() {
-            return Err(Obstacle::Failed("the log lacks committed entries".to_owned()));
+            return Err(Obstacle::Failed("the log is missing committed entries".to_owned()));
         }
         shared.replay(&entries).map_err(failed)?;
         seam::settle().await;

@@ -83,7 +83,7 @@ fn snapshot_refusal(error: &TableError) -> Refusal {
         }
         _ => RefusalCode::DiskFailed,
     };
-    tracing::warn!("cannot receive a snapshot, the leader will send a newer one: {error}");
+    tracing::warn!("cannot receive a snapshot; the leader will send a newer one: {error}");
     Refusal::new(code, error.to_string())
 }
 
@@ -150,7 +150,11 @@ impl Core {
         let mine = envelope.to == self.node.0 && envelope.to_incarnation == self.incarnation.0;
         if guard!(EPOCHS_EXCHANGE_ENTRIES, !mine) {
             let why =
-                format!("the call is for master {}, this is master {}", envelope.to, self.node.0);
+                format!(
+                    "the request is for master {}, but this is master {}",
+                    envelope.to,
+                    self.node.0
+                );
             return Err(Refusal::new(RefusalCode::WrongNode, why));
         }
         let members = self.raft.metrics().borrow().membership_config.clone();
@@ -160,7 +164,7 @@ impl Core {
             known.is_none_or(|known| Uuid::from_bytes(envelope.from_incarnation) == Some(known));
         if !same_directory {
             let why =
-                format!("master {from} has another data directory than the one it joined with");
+                format!("master {from} has a different data directory from the one it joined with");
             return Err(Refusal::new(RefusalCode::WrongIncarnation, why));
         }
         Ok(())
@@ -189,7 +193,7 @@ impl Core {
         }
         let vote = vote_from_pb(&request.vote).map_err(bad)?;
         if !self.may_vote(vote) {
-            return Err(Refusal::new(RefusalCode::Busy, "a majority follows this leader"));
+            return Err(Refusal::new(RefusalCode::Busy, "a quorum follows the current leader"));
         }
         let _ballot = self.open_ballot();
         let reply = self.raft.vote(VoteRequest { vote, last_log_id }).await.map_err(fatal)?;
@@ -314,7 +318,7 @@ impl Core {
             .as_ref()
             .ok_or_else(|| bad("the snapshot has no description".to_owned()))?;
         let last = opt_id_from_pb(&meta.last_log).map_err(bad)?;
-        let last = last.ok_or_else(|| bad("the snapshot covers no entry".to_owned()))?;
+        let last = last.ok_or_else(|| bad("the snapshot covers no log entry".to_owned()))?;
         let members = meta.membership.as_ref().map(membership_from_pb).transpose();
         let members = members.map_err(bad)?.unwrap_or_default();
         let mut receiving = self.turn(&meta.id, request.offset).await;
@@ -386,7 +390,7 @@ impl Core {
         };
         let install = self.shared.work.run(begin).await.ok_or_else(stopping)?;
         let install = install.map_err(|error| snapshot_refusal(&error))?;
-        tracing::info!("the leader sends a copy of the tables");
+        tracing::info!("receiving a metadata snapshot from the leader");
         *receiving = Receiving {
             id: id.to_owned(),
             install: Some(Box::new(install)),
@@ -401,7 +405,7 @@ impl Core {
         if let Some(install) = self.shared.work.run(resume).await.flatten() {
             tracing::info!(
                 bytes = install.offset(),
-                "the copy of the tables goes on where it stopped"
+                "resuming the interrupted metadata snapshot transfer"
             );
             receiving.id = id.to_owned();
             receiving.offset = install.offset();
@@ -437,10 +441,10 @@ impl Core {
         let last = opt_id_from_pb(&request.last_log).map_err(bad)?.map(|id| id.index);
         self.check_candidacy(peer.identity.node, request.term, last)?;
         if self.peers.reach.is_unfit() {
-            return Err(Refusal::new(RefusalCode::Busy, "large packets of this master vanish"));
+            return Err(Refusal::new(RefusalCode::Busy, "this master's large packets get dropped"));
         }
         if self.is_quarantined() {
-            return Err(Refusal::new(RefusalCode::Busy, "the tables of this master are corrupt"));
+            return Err(Refusal::new(RefusalCode::Busy, "this master's metadata is corrupt"));
         }
         if !self.peers.contact.owes_only(request.process, self.limits.promise()) {
             return Err(Refusal::new(RefusalCode::Busy, "another leader may rely on this master"));
@@ -456,10 +460,10 @@ impl Core {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         if metrics.current_term != term || metrics.current_leader != Some(caller) {
-            return Err(Refusal::new(RefusalCode::StaleTerm, "the caller does not lead"));
+            return Err(Refusal::new(RefusalCode::StaleTerm, "the caller is not the leader"));
         }
         if metrics.last_log_index < last {
-            return Err(Refusal::new(RefusalCode::Busy, "the log is not complete here yet"));
+            return Err(Refusal::new(RefusalCode::Busy, "this master's log has not caught up yet"));
         }
         Ok(())
     }
@@ -481,7 +485,7 @@ impl Core {
             return Err(Refusal::new(RefusalCode::WrongCluster, why));
         }
         let incarnation = Uuid::from_bytes(&request.incarnation)
-            .ok_or_else(|| bad("an incarnation has 16 bytes".to_owned()))?;
+            .ok_or_else(|| bad("an incarnation must be 16 bytes long".to_owned()))?;
         let is_replaced = |member: &members::Member| {
             member.listed == request.address && member.incarnation != incarnation
         };
@@ -495,7 +499,7 @@ impl Core {
         let added = members::add(self, request.address, incarnation, peer.key(), request.observer);
         let Some(added) = added.await.map_err(refusal)? else {
             let errno = Errno::EEXIST.get();
-            let error = "its number belongs to another key".into();
+            let error = "its master id belongs to a different identity key".into();
             let reply = pb::JoinReply { errno, error, ..Default::default() };
             return Ok(Outgoing::new::<calls::Join>(&reply));
         };
@@ -540,13 +544,13 @@ fn entries(
     let first = prev.map_or(0, |id| id.index + 1);
     let mut out = Vec::new();
     for (next, head) in (first..).zip(&request.heads) {
-        let id = opt_id_from_pb(&head.log_id)?.ok_or("an entry without log id")?;
+        let id = opt_id_from_pb(&head.log_id)?.ok_or("an entry has no log id")?;
         if id.index != next {
-            return Err(format!("entry {} in place of entry {}", id.index + 1, next + 1));
+            return Err(format!("got entry {}, expected entry {}", id.index + 1, next + 1));
         }
         let end = at + head.len as usize;
         if end > payload.len() {
-            return Err("entries beyond the payload".to_owned());
+            return Err("entries extend past the payload".to_owned());
         }
         // Copied: the log keeps recent entries in memory, and each would keep the whole frame.
         out.push(entry_from_bytes(id, Bytes::copy_from_slice(&payload[at..end]))?);

@@ -29,7 +29,7 @@ pub async fn raise(core: Arc<Core>) {
             // An empty command, which only brings the number into the log. Another command may do
             // that first.
             if core.propose(pb::Proposal { kind: None }).await.is_ok() {
-                tracing::info!("all masters know rules {wanted}: commands follow them from now on");
+                tracing::info!("all masters support feature level {wanted}; it is now in use");
             }
         }
         if core.shared.rules() == core.limits.rules_known && core.limits.rules_known > 0 {
@@ -85,7 +85,10 @@ async fn known_by_all(core: &Core) -> u32 {
 /// send entries.
 pub fn check(peer: &Peer, rules: u32) -> Result<(), Refusal> {
     if vet_released(peer.rules).is_err() {
-        let why = format!("master {} is of no release: start a release there", peer.identity.node);
+        let why = format!(
+            "master {} runs an unreleased build: run a released version on it",
+            peer.identity.node
+        );
         return Err(Refusal::new(RefusalCode::BadRequest, why));
     }
     if peer.rules >= rules {
@@ -93,7 +96,8 @@ pub fn check(peer: &Peer, rules: u32) -> Result<(), Refusal> {
     }
     mark!("raft: a master that does not know the rules is refused");
     let why = format!(
-        "master {} knows rules up to {}, this group follows {rules}: start a newer version there",
+        "master {} supports feature levels up to {}, but the cluster uses {rules}: upgrade that \
+         master",
         peer.identity.node, peer.rules
     );
     Err(Refusal::new(RefusalCode::BadRequest, why))

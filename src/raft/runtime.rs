@@ -63,7 +63,7 @@ impl SubAssign<Duration> for Moment {
 
 /// The error of a [`Timeout`].
 #[derive(Debug, thiserror::Error)]
-#[error("no answer in time")]
+#[error("deadline exceeded")]
 pub struct Elapsed;
 
 /// A future that must finish before a deadline.

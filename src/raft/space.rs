@@ -212,8 +212,8 @@ impl Space {
         let place = self.disk.describe();
         if low {
             tracing::warn!(
-                "{place} is nearly full ({free} bytes free): operations that need more space \
-                 fail until some is freed"
+                "{place} is nearly full ({free} bytes free): operations that need more space will \
+                 fail until space is freed"
             );
         } else {
             tracing::info!(

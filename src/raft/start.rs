@@ -17,10 +17,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The remedy for a master that may have lost votes or entries that it acknowledged.
-const REPLACE: &str = "remove this master from the group and start a new one in an empty \
-                       directory with --join; a single master can go on only with an earlier copy of \
-                       its whole directory, and loses all later changes";
-const ROLLED_BACK: &str = "an older copy of the log or the tables was restored";
+const REPLACE: &str = "remove this master from the cluster and start a new one in an empty \
+    directory with --join; a cluster's only master can continue only from an earlier copy of its \
+    whole directory, which loses all later changes";
+const ROLLED_BACK: &str = "an older copy of the log or the metadata database was restored";
 
 /// Invariant B4: an empty directory never starts under an existing id.
 pub fn check_present(config: &RaftConfig) -> Result<(), StartError> {
@@ -28,7 +28,7 @@ pub fn check_present(config: &RaftConfig) -> Result<(), StartError> {
     if guard!(WIPED_MASTER_KEEPS_NUMBER, found.live.is_empty()) {
         mark!("raft: empty directory refused");
         return Err(StartError::Lost(format!(
-            "{} holds no log although it belongs to master {}: its votes and entries are lost; \
+            "{} belongs to master {} but contains no log: its votes and log entries are lost; \
              {REPLACE}",
             config.disk.describe(),
             config.node.0,
@@ -66,10 +66,10 @@ pub async fn open_tables(
         tracing::warn!("{error}");
         match rebuild::at_start(config, pool, wal).await {
             Ok(()) => {
-                tracing::warn!("the tables were rebuilt from those of another master");
+                tracing::warn!("rebuilt the metadata from another master");
                 repaired = Some(match error {
                     StartError::Tables(error) => error.finding(),
-                    _ => "the tables were older than the log".to_owned(),
+                    _ => "the metadata database was older than the log".to_owned(),
                 });
                 quarantine::remove_marker(&*config.disk);
                 suspicion = None;
@@ -100,8 +100,8 @@ fn open_fitting(config: &RaftConfig, wal: &Wal) -> Result<Tables, StartError> {
     let (applied, purged) = (last_applied(checkpoint.as_ref()), index_of(wal.purged()));
     if applied < purged {
         return Err(StartError::Lost(format!(
-            "{}: the tables are at {applied}, but the log begins after {purged}; {ROLLED_BACK}: \
-             {REPLACE}",
+            "{}: the metadata database is at entry {applied}, but the log starts after entry \
+             {purged}; {ROLLED_BACK}: {REPLACE}",
             config.disk.describe(),
         )));
     }
@@ -158,7 +158,7 @@ pub async fn check_membership(
     }
     let dir = config.disk.describe();
     Err(StartError::Identity(format!(
-        "{dir} is not the directory with which master {node} joined; {REPLACE}"
+        "{dir} is not the directory that master {node} joined with; {REPLACE}"
     )))
 }
 

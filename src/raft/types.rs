@@ -107,7 +107,7 @@ pub fn entry_from_bytes(log_id: LogId, tagged: Bytes) -> Result<Entry, String> {
             let message = pb::RaftMembership::decode(&tagged[1..]).map_err(bad)?;
             EntryPayload::Membership(membership_from_pb(&message)?.membership().clone())
         }
-        _ => return Err(format!("log entry {}: unknown kind", log_id.index + 1)),
+        _ => return Err(format!("log entry {}: unknown type", log_id.index + 1)),
     };
     Ok(Entry { log_id, payload })
 }

@@ -129,7 +129,7 @@ impl Blocks {
         let len = fault.note(file.len())?;
         let blocks = blocks_in(len);
         if blocks < 2 {
-            return Err(fault.corrupt(format!("cut to {len} bytes")));
+            return Err(fault.corrupt(format!("truncated to {len} bytes")));
         }
         fault.note(file.read_exact_at(0, &mut head))?;
         let id = read_head(&head).map_err(|detail| fault.corrupt(detail))?;
@@ -258,7 +258,7 @@ impl Blocks {
         let blocks = state.crcs.len() as u64;
         let least = State::least_blocks(payload);
         if place == Place::Root && blocks < least {
-            let detail = format!("cut to {blocks} blocks of {least}");
+            let detail = format!("truncated to {blocks} of {least} blocks");
             return Err(self.fault.corrupt(detail));
         }
         state.durable_blocks = blocks;
@@ -295,7 +295,7 @@ impl Blocks {
         for ((data, expected), block) in data.chunks(BLOCK_BYTES).zip(expected).zip(first..) {
             if expected != block_crc(self.id, block, data) {
                 mark!("table block refused");
-                let what = if expected == 0 { "was never written" } else { "fails its CRC" };
+                let what = if expected == 0 { "was never written" } else { "fails its CRC check" };
                 let detail = format!("block {block} (at byte {}) {what}", block_offset(block));
                 return Err(self.fault.corrupt(detail));
             }
@@ -340,7 +340,7 @@ impl Blocks {
         for (at, (data, block)) in data.chunks(BLOCK_BYTES).zip(first..).enumerate() {
             if is_known[at] && crcs[at] != block_crc(self.id, block, data) {
                 let (file, byte) = (self.fault.file(), block_offset(block));
-                return Err(format!("{file}: block {block} (at byte {byte}) fails its CRC"));
+                return Err(format!("{file}: block {block} (at byte {byte}) fails its CRC check"));
             }
         }
         Ok(next)
@@ -353,7 +353,7 @@ impl Blocks {
         if first == 1 {
             self.file.read_uncached_at(0, &mut bytes)?;
             if read_head(&bytes) != Ok(self.id) {
-                return Err(io::Error::other("its head is damaged"));
+                return Err(io::Error::other("its header is damaged"));
             }
         }
 
@@ -421,7 +421,7 @@ impl Blocks {
         {
             return Ok(());
         }
-        Err(io::Error::new(io::ErrorKind::InvalidInput, "not whole blocks"))
+        Err(io::Error::new(io::ErrorKind::InvalidInput, "not block-aligned"))
     }
 }
 
@@ -430,7 +430,7 @@ fn read_head(block: &[u8]) -> Result<u64, String> {
     let (body, _) = codec::decode_record(kind::TABLE_FILE, block).map_err(|e| e.to_string())?;
     let head = <pb::TableFileHead as prost::Message>::decode(body).map_err(|e| e.to_string())?;
     if (u64::from(head.block_bytes), u64::from(head.group_blocks)) != (BLOCK, GROUP_BLOCKS) {
-        return Err("its head names another block size".to_owned());
+        return Err("its header has a different block size".to_owned());
     }
     Ok(head.file_id)
 }
@@ -455,7 +455,7 @@ impl redb::StorageBackend for Blocks {
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.check_writable()?;
         if !len.is_multiple_of(BLOCK) {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not whole blocks"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not block-aligned"));
         }
         // Before the file becomes shorter, the root must no longer require the old length.
         if self.state.lock().resize(len / BLOCK) {

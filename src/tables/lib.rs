@@ -67,9 +67,9 @@ pub enum TableError {
     /// The disk returned other bytes than were written. A snapshot of another master can replace
     /// the file.
     #[error(
-        "{file} is corrupt: {detail}; a master repairs that from a sound one of its group; if \
-         there is none, restore a backup (`mooseng restore`) or an earlier copy of the whole \
-         directory, which loses all later changes"
+        "{file} is corrupt: {detail}; a master repairs this automatically from a healthy master; \
+         if there is none, restore a metadata backup (`mooseng restore`) or an earlier copy of the \
+         whole directory, which loses all later changes"
     )]
     Corrupt {
         /// Path of the file.
@@ -88,7 +88,10 @@ pub enum TableError {
         error: io::Error,
     },
     /// The log holds a command of a newer program.
-    #[error("the log follows rules {0}, this program knows rules up to {1}: start a newer version")]
+    #[error(
+        "the log uses feature level {0}, but this version only supports up to {1}: run a newer \
+         version"
+    )]
     Rules(u32, u32),
     /// The tables, the log or a received snapshot are those of a build between two releases.
     #[error("the metadata {0}")]

@@ -100,7 +100,7 @@ impl RowScrub {
     pub fn finish(self, db: &mut Db) -> Result<(), TableError> {
         match db.scrub.take() {
             Some(progress) if self.sum.wrapping_add(progress.changes) != db.hash() => {
-                Err(TableError::Mismatch("the rows do not add up to the state hash"))
+                Err(TableError::Mismatch("the rows do not match the state hash"))
             }
             _ => Ok(()),
         }
@@ -187,7 +187,7 @@ impl View {
 pub(super) fn verify_level(level: &Level, checksum: u64) -> Result<(), TableError> {
     let sums = level.iter().map(|(key, slot)| slot.checksum(key.as_slice()));
     if sums.fold(0, u64::wrapping_add) != checksum {
-        return Err(TableError::Mismatch("a row has changed in memory"));
+        return Err(TableError::Mismatch("a row was corrupted in memory"));
     }
     Ok(())
 }

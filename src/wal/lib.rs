@@ -78,10 +78,10 @@ pub enum WalError {
     Io { file: String, what: &'static str, message: String, shortage: Option<Shortage> },
     /// A record that was durable is damaged or missing.
     #[error(
-        "{file}: {detail}; this master may have lost votes or entries that it acknowledged and \
-         must not take part again: remove it from the group and start a new one in an empty \
-         directory with --join; a single master can go on only with an earlier copy of \
-         its whole directory, and loses all later changes"
+        "{file}: {detail}; this master may have lost votes or log entries that it acknowledged, \
+         and must not rejoin: remove it from the cluster and start a new one in an empty directory \
+         with --join; a cluster's only master can continue only from an earlier copy of its whole \
+         directory, which loses all later changes"
     )]
     Corrupt { file: String, detail: String },
     /// The log was fenced by an earlier error.

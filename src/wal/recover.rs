@@ -176,13 +176,13 @@ pub fn recover(disk: &dyn Disk) -> Result<Recovered, WalError> {
         return empty(disk, headless, &seen, vote_file);
     };
     if let Some(cut) = chain.iter().find(|segment| segment.file_bytes < segment.head.file_bytes) {
-        let why = format!("the file ends here, but had {} bytes", cut.head.file_bytes);
+        let why = format!("the file ends here, but was {} bytes long", cut.head.file_bytes);
         return Err(corrupt(disk, &slot_path(cut.slot), cut.file_bytes, &why));
     }
     let last = chain.last().expect("a chain has a segment");
     let tail = last.items.last().expect("a segment has its head");
     if vote_file.segment > last.generation() {
-        let why = "a later segment was durable and is missing";
+        let why = "a later segment was synced to disk but is missing";
         return Err(corrupt(disk, &slot_path(last.slot), last.end(), why));
     }
     let mut out = Recovered { vote_file, ..Recovered::default() };
@@ -193,7 +193,7 @@ pub fn recover(disk: &dyn Disk) -> Result<Recovered, WalError> {
             disk,
             &slot_path(last.slot),
             last.end(),
-            "records behind this one were durable",
+            "later records had been synced to disk",
         ));
     }
     out.unconfirmed_from = last
@@ -228,7 +228,7 @@ fn empty(
             disk,
             &slot_path(0),
             0,
-            "the log existed, but no segment has a readable head",
+            "the log existed, but no segment has a readable header",
         ));
     }
     let generation_seen = seen.generation;
@@ -354,12 +354,12 @@ fn chain(
         let generation = next.head.previous_generation;
         let sequence = next.head.previous_sequence;
         let Some(mut segment) = segments.remove(&generation) else {
-            let why = format!("the segment before it (generation {generation}) is missing");
+            let why = format!("the previous segment (generation {generation}) is missing");
             return Err(corrupt(disk, &slot_path(next.slot), 0, &why));
         };
         let ends_early = segment.items.last().is_none_or(|item| item.header.sequence < sequence);
         if guard!(DAMAGED_LOG_CUT_AS_TORN, ends_early) {
-            let why = "a later segment names further records of this one";
+            let why = "a later segment refers to records that are missing from this one";
             return Err(corrupt(disk, &slot_path(segment.slot), segment.end(), why));
         }
         segment.items.retain(|item| item.header.sequence <= sequence);
@@ -396,7 +396,7 @@ fn replay(disk: &dyn Disk, chain: &[Scanned], out: &mut Recovered) -> Result<(),
         for item in &segment.items {
             let follows = replay_item(&segment.head, item, out);
             if guard!(DAMAGED_LOG_CUT_AS_TORN, !follows) {
-                let why = "the record is intact, but does not follow the records before it";
+                let why = "the record is intact but out of sequence";
                 return Err(corrupt(disk, &slot_path(segment.slot), item.at, why));
             }
             if item.header.kind == Kind::Entry {

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const REFERENCE: &str =
     "references ((chunk, offset, inode, file offset), length, volume)";
-pub(super) const PAST_EXTENT: &str = "references that name the past extent";
+pub(super) const PAST_EXTENT: &str = "references to the past extent";
 const BORROWED: &str = "the references to another volume's chunk that `Loans` counts for \
     (chunk, borrowing volume)";
 
@@ -166,7 +166,10 @@ fn references(read: &impl Read, tally: &mut Tally) -> Verdict {
             let state = chunk.state();
             let len = chunk.committed_len;
             hold!(is_in_use(state), "{inode} at {at} refers to {id}, which is {state:?}");
-            hold!(end <= len, "{inode} at {at} refers to {id} up to {end}, committed are {len}");
+            hold!(
+                end <= len,
+                "{inode} at {at} refers to {id} up to {end}, but only {len} bytes are committed"
+            );
             let next: Option<&Hole> = holes.get(holes.partition_point(|hole| hole.end <= off));
             let hole = next.filter(|hole| hole.from < end);
             hold!(hole.is_none(), "{inode} at {at} refers to {id} at {off}, into {hole:?}");
@@ -181,10 +184,10 @@ fn references(read: &impl Read, tally: &mut Tally) -> Verdict {
 fn holes(id: ChunkId, chunk: &Chunk, holes: &[Hole]) -> Verdict {
     let state = chunk.state();
     let unit = hole_unit(chunk);
-    hold!(state == ChunkState::Sealed, "{id} has a map of holes but is {state:?}");
+    hold!(state == ChunkState::Sealed, "{id} has a hole map but is {state:?}");
     for hole in holes {
         let whole = hole.from.is_multiple_of(unit) && hole.end.is_multiple_of(unit);
-        hold!(whole && hole.from < hole.end, "{id}: {hole:?} is not whole units of {unit}");
+        hold!(whole && hole.from < hole.end, "{id}: {hole:?} is empty or not aligned to {unit}");
     }
     let apart = holes.windows(2).all(|pair| pair[0].end < pair[1].from);
     hold!(apart, "{id}: holes touch or are out of order");
@@ -192,19 +195,27 @@ fn holes(id: ChunkId, chunk: &Chunk, holes: &[Hole]) -> Verdict {
 }
 
 fn replicas(id: ChunkId, chunk: &Chunk) -> Verdict {
-    hold!(chunk.id == id.get(), "{id}: the row names another chunk");
+    hold!(chunk.id == id.get(), "{id}: the row has a different chunk id");
     hold!(chunk.state() != ChunkState::Unspecified, "{id} has no state");
     let shards = chunk.layout.map_or(0, |layout| layout.data + layout.parity);
     for (i, replica) in chunk.replicas.iter().enumerate() {
-        hold!(replica.shard < shards, "{id} has shard {}, its layout has {shards}", replica.shard);
+        hold!(
+            replica.shard < shards,
+            "{id} has shard {}, but its layout has {shards}",
+            replica.shard
+        );
         let others = &chunk.replicas[..i];
         let shard_twice = others.iter().any(|r| r.shard == replica.shard);
         hold!(!shard_twice, "{id} has shard {} twice", replica.shard);
     }
     for copy in &chunk.copies {
-        hold!(chunk.state() == ChunkState::Sealed, "{id} has a copy but is {:?}", chunk.state());
+        hold!(
+            chunk.state() == ChunkState::Sealed,
+            "{id} has a remote replica but is {:?}",
+            chunk.state()
+        );
         let is_data = copy.shard < chunk.layout.unwrap_or_default().data;
-        hold!(is_data, "{id} has a copy of the parity shard {}", copy.shard);
+        hold!(is_data, "{id} has a remote replica of parity shard {}", copy.shard);
     }
     hold!(!chunk.replicas.is_empty(), "{id} has no replicas");
     Ok(())
@@ -234,7 +245,7 @@ fn unfinished(
     hold!(state == ChunkState::Sealed, "{id} has an unfinished replica but is {state:?}");
     let fits = |it: Replica| it.r#gen == generation.get() && chunk.stored().all(|one| *one != it);
     let same = row.replica.is_some_and(fits);
-    hold!(same, "{id}: unfinished replica {generation} is in the set, or has a wrong row");
+    hold!(same, "{id}: unfinished replica {generation} is in the replica set or has a bad row");
     Ok(())
 }
 
@@ -246,11 +257,14 @@ fn doomed(
 ) -> Verdict {
     let chunk = chunk(read, id)?;
     let known = servers.contains_key(&server);
-    hold!(known, "{id}: doomed replica {generation} is on the unknown server {server}");
+    hold!(known, "{id}: replica {generation}, marked for deletion, is on unknown server {server}");
     let has_key = |it: &Replica| it.r#gen == generation.get() && it.server == server.get();
     let same = row.replica.is_some_and(|it| has_key(&it) && chunk.stored().all(|one| *one != it));
-    hold!(same, "{id}: doomed replica {generation} is in the set, or has a wrong row");
+    hold!(
+        same,
+        "{id}: replica {generation}, marked for deletion, is in the replica set or has a bad row"
+    );
     let is_pending = read.contains::<PendingReplicas>(&(id, generation))?;
-    hold!(!is_pending, "{id}: {generation} doomed and unfinished");
+    hold!(!is_pending, "{id}: replica {generation} is both marked for deletion and unfinished");
     Ok(())
 }

@@ -7,22 +7,29 @@ use mooseng_core::pb::Placing;
 use mooseng_tables::Read;
 use prost::Message;
 
-const PLACE: &str = "places (inode, directory, cookie)";
+const PLACE: &str = "change feed locations (inode, directory, cookie)";
 
 pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
     let counters = read.get::<Counters>(&0)?.unwrap_or_default();
     let mut feeds = all::<Feeds>(read)?;
     let count = feeds.len() as u64;
-    hold!(counters.feeds == count, "{} feeds counted, there are {count}", counters.feeds);
+    hold!(counters.feeds == count, "feed count is {}, but found {count}", counters.feeds);
     for row in each::<FeedPages>(read)? {
         let ((volume, serial), page) = row?;
         let feed = feeds.entry(volume).or_default();
-        hold!(serial == feed.first, "feed {volume} has a page at {serial}, not at {}", feed.first);
+        hold!(
+            serial == feed.first,
+            "change feed {volume} has a page at {serial}, expected {}",
+            feed.first
+        );
         feed.first += page.entries.len() as u64;
         feed.bytes = feed.bytes.wrapping_sub(page.encoded_len() as u64);
     }
     for (volume, rest) in feeds {
-        hold!((rest.first, rest.bytes) == (rest.next, 0), "feed {volume} lacks pages: {rest:?}");
+        hold!(
+            (rest.first, rest.bytes) == (rest.next, 0),
+            "change feed {volume} is missing pages: {rest:?}"
+        );
     }
     match counters.placing() {
         Placing::None => Ok(()),
@@ -35,7 +42,10 @@ fn places(read: &impl Read, tally: &mut Tally, is_done: bool) -> Verdict {
         if is_done {
             tally.stored(PLACE, key);
         } else {
-            hold!(read.contains::<Cookies>(&(key.1, key.2))?, "the place {key:?} has no name");
+            hold!(
+                read.contains::<Cookies>(&(key.1, key.2))?,
+                "change feed location {key:?} has no directory entry"
+            );
         }
         Ok(())
     };

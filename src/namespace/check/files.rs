@@ -11,7 +11,7 @@ use mooseng_tables::Read;
 const EXTENT: &str = "extents of the inode";
 const CUT: &str = "cuts of the inode";
 const XATTR: &str = "xattrs of the inode";
-const XATTR_BYTES: &str = "counted bytes of xattrs of the inode";
+const XATTR_BYTES: &str = "recorded xattr bytes of the inode";
 const ORPHAN: &str = "rows in `Orphans` for the inode";
 
 /// The extents of one inode that were read so far.
@@ -72,8 +72,8 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
         tally.due(XATTR_BYTES, id, row.counted_bytes(&name).wrapping_neg());
     }
     each::<Orphans>(read)?.try_for_each(|row| row.map(|(id, _)| tally.stored(ORPHAN, id)))?;
-    hold!(counters.inodes == count, "{} inodes counted, there are {count}", counters.inodes);
-    hold!(counters.bytes == bytes, "{} bytes counted, files hold {bytes}", counters.bytes);
+    hold!(counters.inodes == count, "inode count is {}, but found {count}", counters.inodes);
+    hold!(counters.bytes == bytes, "byte count is {}, but files hold {bytes}", counters.bytes);
     Ok(())
 }
 
@@ -83,18 +83,18 @@ impl Content {
         let end: u64 = off.saturating_add(piece.len);
         let before = std::mem::replace(&mut self.end, end);
         self.bytes = self.bytes.saturating_add(piece.len);
-        hold!(piece.file_off == off, "{id}: the extent at {off} names {}", piece.file_off);
+        hold!(piece.file_off == off, "{id}: the extent at {off} records offset {}", piece.file_off);
         hold!(piece.len > 0, "{id}: empty extent at {off}");
         hold!(off >= before, "{id}: extents overlap at {off}");
         if let Some(Source::Inline(data)) = &piece.source {
-            hold!(data.len() as u64 == piece.len, "{id}: inline length at {off}");
+            hold!(data.len() as u64 == piece.len, "{id}: wrong inline data length at {off}");
             self.inline += piece.len;
         }
         match cuts.iter().find(|cut| cut.0 < end && cut.1 > off) {
             Some(cut) => {
                 hold!(cut.0 <= off && end <= cut.1, "{id}: cut {cut:?} splits the extent at {off}")
             }
-            None => hold!(end <= inode.attr.size, "{id}: an extent ends at {end}, beyond the size"),
+            None => hold!(end <= inode.attr.size, "{id}: an extent ends at {end}, past EOF"),
         }
         Ok(())
     }
@@ -111,13 +111,29 @@ impl Content {
             hold!(cut.0 < cut.1, "{id}: empty cut {cut:?}");
         }
         let Content { bytes, inline, .. } = *self;
-        hold!(row.inline_bytes == inline, "{id} counts {} inline, has {inline}", row.inline_bytes);
-        hold!(attr.allocated == bytes, "{id} counts {} bytes, has {bytes}", attr.allocated);
-        hold!(!row.lingers || inode.is_orphan(), "{id} lingers but has a name or a pin");
-        hold!(attr.kind() == FileKind::Regular || bytes == 0, "{id} has extents but is no file");
+        hold!(
+            row.inline_bytes == inline,
+            "{id} records {} inline bytes, but has {inline}",
+            row.inline_bytes
+        );
+        hold!(attr.allocated == bytes, "{id} records {} bytes, but has {bytes}", attr.allocated);
+        hold!(
+            !row.lingers || inode.is_orphan(),
+            "{id} is marked as lingering but is still linked or pinned"
+        );
+        hold!(
+            attr.kind() == FileKind::Regular || bytes == 0,
+            "{id} has extents but is not a regular file"
+        );
         let link = attr.kind() == FileKind::Symlink;
-        hold!(link != row.target.is_empty(), "{id}: symlinks have a target, other kinds have none");
-        hold!(!link || attr.size == row.target.len() as u64, "{id}: size differs from its target");
+        hold!(
+            link != row.target.is_empty(),
+            "{id}: a symlink must have a target, and other file types must not"
+        );
+        hold!(
+            !link || attr.size == row.target.len() as u64,
+            "{id}: size differs from the length of the symlink target"
+        );
         let [access, default] = [&row.acl, &row.default_acl].map(|value| Acl::parse(value));
         let access = access.map(|acl| acl.map(|acl| acl.is_extended()));
         hold!(

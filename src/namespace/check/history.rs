@@ -19,7 +19,7 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
             exists && *id <= counters.newest_snapshot,
             "snapshot {id} is too new, or has no volume"
         );
-        hold!(keepers.insert(*id), "snapshot {id} is deleted, and still there");
+        hold!(keepers.insert(*id), "snapshot {id} is deleted but still exists");
     }
     let mut bytes = 0_u64;
     for row in each::<Past>(read)? {
@@ -46,10 +46,10 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
         .try_for_each(|row| row.map(|(at, kept)| tally.stored(Kept::NAME, (at, &kept.key[..]))))?;
     let count = snapshots.len() as u64;
     let counted = counters.snapshots;
-    hold!(counted == count, "{counted} snapshots counted, there are {count}");
+    hold!(counted == count, "snapshot count is {counted}, but found {count}");
     hold!(
         counters.past_bytes == bytes,
-        "{} past bytes counted, there are {bytes}",
+        "history byte count is {}, but found {bytes}",
         counters.past_bytes
     );
     Ok(())

@@ -14,7 +14,7 @@ pub(super) fn check(read: &impl Read) -> Verdict {
     let old = sessions.values().filter(|session| !session.leases).count() as u64;
     let counted = counters.old_sessions;
     let are_counted = Feature::Leases.is_in(counters.rules);
-    hold!(!are_counted || counted == old, "{counted} old sessions counted, {old} are open");
+    hold!(!are_counted || counted == old, "old session count is {counted}, but {old} are open");
     Ok(())
 }
 
@@ -26,7 +26,7 @@ pub(super) fn holder(read: &impl Read, inode: &Inode) -> Verdict {
         let next_id = read.get::<Counters>(&0)?.unwrap_or_default().next_id;
         hold!(holder.get() < next_id, "{id} is held by {holder}, which was never opened");
         let knows = read.get::<Sessions>(&holder)?.is_none_or(|it| it.ended || it.leases);
-        hold!(knows, "{id} is held by {holder}, whose client knows no leases");
+        hold!(knows, "{id} is held by {holder}, whose client does not support leases");
     }
     Ok(())
 }

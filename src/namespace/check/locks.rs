@@ -17,11 +17,14 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
         let ((id, number), row) = row?;
         let lock = lock_of(&row);
         let session = SessionId(row.session);
-        hold!(lock.inode == id.get(), "{id}: the row of a lock names another inode: {row:?}");
+        hold!(lock.inode == id.get(), "{id}: a lock row refers to a different inode: {row:?}");
         hold!(lock.start <= lock.last, "{id}: the range of {row:?} is empty");
-        hold!(lock.kind() != LockKind::Unspecified, "{id}: {row:?} has no kind");
+        hold!(lock.kind() != LockKind::Unspecified, "{id}: {row:?} has no lock type");
         let is_numbered = row.request > 0;
-        hold!(row.waits == is_numbered, "{id}: only a waiting request has a number: {row:?}");
+        hold!(
+            row.waits == is_numbered,
+            "{id}: waiting requests, and only those, must have a number: {row:?}"
+        );
         let exists = read.get::<Inodes>(&id)?.is_some_and(|row| !Inode::from_row(row).is_gone());
         hold!(exists, "{id} does not exist, but has the lock {row:?}");
         hold!(sessions.contains_key(&session), "{id}: {row:?} belongs to no session");
@@ -37,7 +40,7 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
     id_index::<LockWaits>(read, tally)?;
     let count = files.values().map(|rows| rows.len() as u64).sum::<u64>();
     let counted = read.get::<Counters>(&0)?.unwrap_or_default().locks;
-    hold!(counted == count, "{counted} locks and requests counted, there are {count}");
+    hold!(counted == count, "lock and request count is {counted}, but found {count}");
     files.iter().try_for_each(|(id, rows)| file(*id, rows))
 }
 
@@ -57,7 +60,7 @@ fn file(id: InodeId, rows: &[LockRow]) -> Verdict {
     }
     for request in rows.iter().filter(|row| row.waits) {
         let is_taken = held.iter().any(|lock| exclude(lock, request));
-        hold!(is_taken, "{id}: {request:?} waits for nothing");
+        hold!(is_taken, "{id}: {request:?} is waiting, but no lock blocks it");
     }
     Ok(())
 }

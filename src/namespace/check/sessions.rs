@@ -64,7 +64,7 @@ fn sessions(read: &impl Read, sessions: &AllSessions, tally: &mut Tally) -> Verd
         ranges.extend(ranges_of(session));
         tally.note(one_session(read, *id, session));
     }
-    hold!(counters.tombstones == ended, "{} tombstones counted", counters.tombstones);
+    hold!(counters.tombstones == ended, "tombstone count {} is wrong", counters.tombstones);
     ranges.sort_unstable();
     for pair in ranges.windows(2) {
         hold!(pair[0].1 <= pair[1].0, "inode id ranges {:?} and {:?} overlap", pair[0], pair[1]);
@@ -77,8 +77,8 @@ fn sessions(read: &impl Read, sessions: &AllSessions, tally: &mut Tally) -> Verd
 }
 
 fn one_session(read: &impl Read, id: SessionId, session: &SessionRow) -> Verdict {
-    hold!(session.id == id.get(), "{id}: the row names another session");
-    hold!(session.acked_seq <= session.last_seq, "{id}: more acknowledged than applied");
+    hold!(session.id == id.get(), "{id}: the row has a different session id");
+    hold!(session.acked_seq <= session.last_seq, "{id}: more operations acknowledged than applied");
     hold!(!session.ended || ranges_of(session).next().is_none(), "{id} ended but has inode ids");
     // Above the highest id that a session has used, none of its ids is in use.
     let last = session.last_inode;

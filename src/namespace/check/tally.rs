@@ -20,7 +20,7 @@ pub(super) struct Tally {
 /// `what` is a phrase, or the name of a table.
 fn describe(what: &str, fact: &dyn Debug) -> String {
     match crate::tables::meaning(what) {
-        Some(meaning) => format!("the rows {fact:?} in `{what}`, which holds: {meaning}"),
+        Some(meaning) => format!("the rows {fact:?} in `{what}`, which stores: {meaning}"),
         None => format!("{what}: {fact:?}"),
     }
 }

@@ -11,7 +11,7 @@ use mooseng_core::posix::FIRST_COOKIE;
 use mooseng_tables::{Read, Table};
 use std::collections::{BTreeMap, BTreeSet};
 
-const NAME: &str = "names (inode, kind, volume of its directory, parent if it is a directory)";
+const NAME: &str = "entries (inode, type, volume of its directory, parent if it is a directory)";
 const ENTRY: &str = "entries in the directory";
 const SUBDIRECTORY: &str = "subdirectories in the directory";
 const COOKIE: &str = "cookies (directory, cookie, name)";
@@ -55,14 +55,14 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
 fn own_row(id: InodeId, inode: &Inode) -> Verdict {
     let attr = &inode.attr;
     let row = &inode.row;
-    hold!(inode.id() == id, "{id}: its row names {}", inode.id());
-    hold!(attr.kind() != FileKind::Unspecified, "{id} has no kind");
-    hold!(attr.mode & !0o7777 == 0, "{id}: mode {:o}", attr.mode);
-    hold!(inode.is_dir() || attr.nlink <= LINKS_MAX, "{id}: {} links", attr.nlink);
+    hold!(inode.id() == id, "{id}: its row has the inode id {}", inode.id());
+    hold!(attr.kind() != FileKind::Unspecified, "{id} has no file type");
+    hold!(attr.mode & !0o7777 == 0, "{id}: invalid mode {:o}", attr.mode);
+    hold!(inode.is_dir() || attr.nlink <= LINKS_MAX, "{id}: too many links ({})", attr.nlink);
     let is_named_dir = inode.is_dir() && (attr.nlink > 0 || id == ROOT);
-    hold!(!is_named_dir || attr.nlink >= 2, "directory {id}: nlink {}", attr.nlink);
-    hold!(is_named_dir || row.entries == 0, "{id} is no directory with a name, but has entries");
-    hold!(is_named_dir || row.parent == 0, "{id} is no directory with a name, but has a parent");
+    hold!(!is_named_dir || attr.nlink >= 2, "directory {id}: invalid nlink {}", attr.nlink);
+    hold!(is_named_dir || row.entries == 0, "{id} is not a linked directory, but has entries");
+    hold!(is_named_dir || row.parent == 0, "{id} is not a linked directory, but has a parent");
     Ok(())
 }
 
@@ -109,8 +109,8 @@ fn entries(read: &impl Read, tally: &mut Tally) -> Verdict {
 }
 
 fn own_entry((id, dir): (InodeId, &Inode), name: &Bytes, entry: &DentryRow) -> Verdict {
-    hold!(dir.is_dir(), "entry {name:?} in {id}, which is no directory");
+    hold!(dir.is_dir(), "entry {name:?} is in {id}, which is not a directory");
     let is_given = (FIRST_COOKIE..dir.row.next_cookie).contains(&entry.cookie);
-    hold!(is_given, "{id}/{name:?}: cookie {}", entry.cookie);
+    hold!(is_given, "{id}/{name:?}: invalid cookie {}", entry.cookie);
     Ok(())
 }

@@ -13,11 +13,11 @@ use mooseng_core::pb::{Amount, Owner, SumRow};
 use mooseng_tables::{Read, TableError};
 use std::collections::BTreeMap;
 
-const NAME: &str = "counted names (inode, directory)";
-const TRASHED: &str = "names in the trash of the inode";
+const NAME: &str = "accounted entries (inode, directory)";
+const TRASHED: &str = "trash entries of the inode";
 const OWNED: [&str; 2] = ["bytes of (volume, owner)", "inodes of (volume, owner)"];
 const ALLOWED: [&str; 2] =
-    ["bytes promised to (volume, owner)", "inodes promised to (volume, owner)"];
+    ["bytes reserved for (volume, owner)", "inodes reserved for (volume, owner)"];
 const REMOVAL: &str = "removals (directory, time)";
 
 pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
@@ -70,7 +70,7 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
         row.map(|(time, dir)| tally.stored(REMOVAL, (InodeId(dir.id), time)))
     })?;
     let counted = counters.trash_bytes.cast_signed();
-    hold!(counted == trash_bytes, "{counted} bytes of the trash counted, there are {trash_bytes}");
+    hold!(counted == trash_bytes, "trash byte count is {counted}, but found {trash_bytes}");
     owners(read, tally)?;
     accounts(read, used, counters.quotas)
 }
@@ -103,7 +103,7 @@ fn owners(read: &impl Read, tally: &mut Tally) -> Verdict {
 
 fn sum(tally: &mut Tally, dir: InodeId, sum: SumRow, sign: i64) {
     for (what, part) in
-        [("size below", sum.size), ("bytes below", sum.bytes), ("inodes below", sum.inodes)]
+        [("subtree size", sum.size), ("subtree bytes", sum.bytes), ("subtree inodes", sum.inodes)]
     {
         tally.due(what, dir, part.wrapping_mul(sign).cast_unsigned());
     }
@@ -119,7 +119,7 @@ fn accounts(read: &impl Read, used: BTreeMap<u64, Amount>, quotas: u64) -> Verdi
     for ((session, _), _) in &allowances {
         hold!(
             read.get::<Sessions>(session)?.is_some_and(|row| !row.ended),
-            "{session} has ended, and has an allowance"
+            "{session} has ended but still has a quota reservation"
         );
     }
     let used = with_inner(read, used)?;
@@ -131,11 +131,11 @@ fn accounts(read: &impl Read, used: BTreeMap<u64, Amount>, quotas: u64) -> Verdi
         let due = [&used, &promised].map(|all| all.get(volume).copied().unwrap_or_default());
         hold!(
             stored == due,
-            "volume {volume} counts {stored:?} as used and promised, there are {due:?}"
+            "volume {volume} records {stored:?} as used and reserved, but found {due:?}"
         );
     }
     let limited = rows.values().filter(|row| row.has_limit()).count() as u64;
-    hold!(quotas == limited, "{quotas} quotas counted, there are {limited}");
+    hold!(quotas == limited, "quota count is {quotas}, but found {limited}");
     Ok(())
 }
 
