@@ -8,89 +8,95 @@ use mooseng_process::out;
 
 #[derive(Subcommand)]
 pub(super) enum MasterCommand {
-    /// Make a master that was started with --join a voting member of the group
+    /// Promote a master that was started with --join to a voter
     Add {
-        /// Address of the master, HOST or HOST:PORT
+        /// Address of the master, as HOST or HOST:PORT
         address: String,
     },
-    /// Remove a master from the group
+    /// Remove a master from the cluster
     Remove {
-        /// Number of the master, as `master list` shows it
+        /// Master ID, as shown by `master list`
         node: String,
     },
-    /// Show the members of the group
+    /// List the masters
     List,
 }
 
 #[derive(Subcommand)]
 pub(super) enum ChunkserverCommand {
-    /// Show the chunkservers, their space and how many replicas they hold
+    /// List chunkservers with their free space and replica counts
     List,
-    /// Show each disk with its path, kind, space, errors and scrub
+    /// List disks with their device class, space, errors and scrub status
     Disks,
-    /// Give a running chunkserver a disk, which it remembers at later starts; it gets its share of
-    /// the stored data
+    /// Add a disk to a running chunkserver
+    ///
+    /// The chunkserver remembers the disk across restarts. Existing data is rebalanced onto it.
     AddDisk {
-        /// Number of the chunkserver, as `chunkserver list` shows it
+        /// Chunkserver ID, as shown by `chunkserver list`
         server: String,
-        /// Absolute path of an empty directory on the chunkserver's machine, or of a disk that was
-        /// removed from it
+        /// Absolute path on the chunkserver's machine: an empty directory, or a disk that was
+        /// previously removed from this chunkserver
         dir: String,
-        /// Its kind, such as ssd; this also changes that of a disk in use [default: ssd or hdd, as
-        /// Linux reports it]
-        #[arg(long)]
+        /// Device class, such as ssd; also changes the device class of a disk that is already in
+        /// use [default: ssd or hdd, as reported by Linux]
+        #[arg(long, value_name = "DEVICE_CLASS")]
         kind: Option<String>,
     },
-    /// Take a drained, failed or missing disk away from a running chunkserver, so that it can be
-    /// unmounted
+    /// Remove a disk from a running chunkserver
+    ///
+    /// The disk must be drained, failed or missing. Afterwards you can unmount it.
     RemoveDisk {
-        /// Number of the chunkserver, as `chunkserver list` shows it
+        /// Chunkserver ID, as shown by `chunkserver list`
         server: String,
-        /// The disk, as `chunkserver disks` shows it
+        /// Path or ID of the disk, as shown by `chunkserver disks`
         #[arg(value_name = "PATH|ID")]
         disk: String,
-        /// Remove it although it has replicas; they count as lost until `add-disk` brings it back
+        /// Remove the disk even if it still has replicas; they are treated as lost until you add it
+        /// again with `add-disk`
         #[arg(long)]
         force: bool,
     },
-    /// Begin a new scrub of a chunkserver's disks now
+    /// Start a new scrub of a chunkserver's disks now
     Scrub {
-        /// Number of the chunkserver, as `chunkserver list` shows it
+        /// Chunkserver ID, as shown by `chunkserver list`
         server: String,
-        /// Only this disk, as `chunkserver disks` shows it
+        /// Scrub only the disk with this path or ID, as shown by `chunkserver disks`
         #[arg(long, value_name = "PATH|ID")]
         disk: Option<String>,
     },
-    /// Let chunkservers be off for a time, without their chunks being rebuilt elsewhere
+    /// Put chunkservers into maintenance mode
+    ///
+    /// While in maintenance, a chunkserver can be offline without its chunks being rebuilt
+    /// elsewhere.
     Maintain {
-        /// Numbers such as s3, or labels such as rack=r1
+        /// Chunkserver IDs such as s3, or labels such as rack=r1
         #[arg(required = true, value_delimiter = ',', value_name = "SERVER|LABEL")]
         servers: Vec<String>,
-        /// For how long, such as 30m or 2h; 7 days at most
+        /// Duration of the maintenance, such as 30m or 2h; at most 7 days
         #[arg(long = "for", value_name = "TIME", required_unless_present = "end")]
         time: Option<String>,
-        /// End their maintenance now
+        /// Take the chunkservers out of maintenance mode now
         #[arg(long, conflicts_with = "time")]
         end: bool,
     },
-    /// Copy all replicas of a chunkserver to others, so that it can be stopped
+    /// Move all replicas off a chunkserver so that it can be stopped
     Drain {
-        /// Number of the chunkserver, as `chunkserver list` shows it
+        /// Chunkserver ID, as shown by `chunkserver list`
         server: String,
-        /// Drain only this disk, named by its path or id as `chunkserver disks` shows them
+        /// Drain only the disk with this path or ID, as shown by `chunkserver disks`
         #[arg(long, value_name = "PATH|ID")]
         disk: Option<String>,
-        /// End the drain: the chunkserver keeps its replicas and gets new ones again
+        /// Cancel the drain; the chunkserver keeps its replicas and accepts new ones again
         #[arg(long)]
         cancel: bool,
-        /// Begin although the replicas do not fit elsewhere; the drain moves what fits, and waits
-        /// for room
+        /// Start even if the replicas do not fit elsewhere; the drain moves as many as fit, then
+        /// waits for free space
         #[arg(long, conflicts_with = "cancel")]
         force: bool,
     },
-    /// Remove a chunkserver that will never come back
+    /// Permanently remove a chunkserver from the cluster
     Remove {
-        /// Number of the chunkserver, as `chunkserver list` shows it
+        /// Chunkserver ID, as shown by `chunkserver list`
         server: String,
     },
 }
@@ -102,7 +108,7 @@ pub(super) async fn master(common: &Common, command: MasterCommand) -> Result<()
             let masters = common.connect()?;
             let added = masters.add_master(&address).await?;
             masters.update_credential().await;
-            common.print(&added, &format!("m{} at {address} is a voter", added.node));
+            common.print(&added, &format!("m{} at {address} is now a voter", added.node));
         }
         MasterCommand::Remove { node } => {
             let node = number(&node, 'm')?;
@@ -110,7 +116,8 @@ pub(super) async fn master(common: &Common, command: MasterCommand) -> Result<()
             let removed = masters.remove_master(node).await?;
             masters.update_credential().await;
             let text = format!(
-                "m{node} is removed from the group: stop it. All tokens have ended; `mooseng invite` and `mooseng token` print new ones"
+                "removed m{node} from the cluster; you can now stop it. All join tokens were \
+                 revoked; get new ones with `mooseng invite` or `mooseng token`"
             );
             common.print(&removed, &text);
         }
@@ -148,35 +155,39 @@ pub(super) async fn chunkserver(common: &Common, command: ChunkserverCommand) ->
             let disk = masters.disk(server, &dir).await.ok();
             if disk.as_ref().is_some_and(|disk| disk.is_on_root) {
                 eprintln!(
-                    "warning: {dir} lies on the root filesystem of s{server}. If its disk is not mounted, run \
-                     `mooseng chunkserver drain s{server} --disk {dir}` and `remove-disk`, and then mount it"
+                    "warning: {dir} is on the root filesystem of s{server}. If its disk is not \
+                     mounted, run `mooseng chunkserver drain s{server} --disk {dir}` and \
+                     `remove-disk`, then mount it"
                 );
             }
             let kind = disk.and_then(|disk| disk.kind);
             let kind =
-                kind.map(|kind| format!(", of the kind {}", out::plain(&kind))).unwrap_or_default();
-            common.print(&changed, &format!("s{server} uses the disk {dir}{kind}"));
+                kind.map(|kind| format!(
+                    " (device class {})",
+                    out::plain(&kind)
+                )).unwrap_or_default();
+            common.print(&changed, &format!("s{server} now uses disk {dir}{kind}"));
         }
         ChunkserverCommand::RemoveDisk { server, disk, force } => {
             let changed =
                 common.connect()?.remove_disk(number(&server, 's')?, &disk, force).await?;
-            common.print(&changed, &format!("disk {disk} is removed from s{}", changed.server));
+            common.print(&changed, &format!("removed disk {disk} from s{}", changed.server));
         }
         ChunkserverCommand::Scrub { server, disk } => {
             let begun =
                 common.connect()?.scrub_disks(number(&server, 's')?, disk.as_deref()).await?;
             common.print(
                 &begun,
-                "the scrub has begun: `mooseng chunkserver disks` shows its progress",
+                "started the scrub: `mooseng chunkserver disks` shows its progress",
             );
         }
         ChunkserverCommand::Drain { server, disk: Some(disk), cancel, force } => {
             let changed =
                 common.connect()?.drain_disk(number(&server, 's')?, &disk, (cancel, force)).await?;
             let what = if cancel {
-                "gets new replicas again"
+                "accepts new replicas again"
             } else {
-                "is draining: `mooseng status` says when it can be removed"
+                "is draining: `mooseng status` shows when it can be removed"
             };
             common.print(&changed, &format!("disk {disk} of s{} {what}", changed.server));
         }
@@ -184,7 +195,7 @@ pub(super) async fn chunkserver(common: &Common, command: ChunkserverCommand) ->
             let server = number(&server, 's')?;
             let changed = common.connect()?.drain_server(server, (cancel, force)).await?;
             let text = if cancel {
-                format!("s{server} gets new replicas again")
+                format!("s{server} accepts new replicas again")
             } else {
                 format!("s{server} is draining: stop it when `chunkserver list` shows 0 replicas")
             };
@@ -194,8 +205,8 @@ pub(super) async fn chunkserver(common: &Common, command: ChunkserverCommand) ->
             let server = number(&server, 's')?;
             let removed = common.connect()?.remove_server(server).await?;
             let text = format!(
-                "s{server} is removed: a disk of it that no other chunkserver has adopted must be \
-                 emptied before you use it again"
+                "removed s{server}; wipe its disks before reusing them, except for any that \
+                 another chunkserver has adopted"
             );
             common.print(&removed, &text);
         }
@@ -205,7 +216,9 @@ pub(super) async fn chunkserver(common: &Common, command: ChunkserverCommand) ->
 
 async fn maintain(common: &Common, words: &[String], time: &str) -> Result<(), Fail> {
     let bad = || {
-        Fail::usage(format!("--for `{time}` is no time: name one with a unit, such as 30m or 2h"))
+        Fail::usage(format!(
+            "--for `{time}` is not a valid duration: include a unit, as in 30m or 2h"
+        ))
     };
     let for_ms = mooseng_process::units::time_ms(time).ok_or_else(bad)?;
     let masters = common.connect()?;
@@ -213,9 +226,10 @@ async fn maintain(common: &Common, words: &[String], time: &str) -> Result<(), F
     let names = servers.iter().map(|server| format!("s{server}")).collect::<Vec<_>>().join(", ");
     let done = masters.maintain(servers, for_ms).await?;
     let text = match for_ms {
-        0 => format!("not in maintenance any more: {names}"),
+        0 => format!("no longer in maintenance: {names}"),
         _ => format!(
-            "in maintenance for {}: {names}; `mooseng file at-risk --without {}` shows what cannot be read while they are off",
+            "in maintenance for {}: {names}; `mooseng file at-risk --without {}` lists the files \
+             that are unreadable while they are offline",
             mooseng_master::admin::span(for_ms),
             words.join(",")
         ),
@@ -227,5 +241,7 @@ async fn maintain(common: &Common, words: &[String], time: &str) -> Result<(), F
 /// The number of a server or mount, typed as `m3` or `3`.
 pub(super) fn number(text: &str, prefix: char) -> Result<u64, Fail> {
     let digits = text.strip_prefix([prefix, prefix.to_ascii_uppercase()]).unwrap_or(text);
-    digits.parse().map_err(|_| Fail::usage(format!("`{text}` is not a number such as {prefix}1")))
+    digits.parse().map_err(|_| Fail::usage(format!(
+        "`{text}` is not a valid ID: use one such as {prefix}1"
+    )))
 }

@@ -19,14 +19,15 @@ use std::sync::Arc;
 #[derive(Args)]
 #[command(subcommand_negates_reqs = true)]
 pub(super) struct BackupArgs {
-    /// The file to write; or a directory or s3://BUCKET/PREFIX, in which the file is named after the
-    /// cluster and the time
+    /// Output file, directory or s3://BUCKET/PREFIX; in a directory or bucket, the file is named
+    /// after the cluster and the current time
     #[arg(required = true)]
     file: Option<PathBuf>,
-    /// With a directory or bucket: afterwards remove all but so many of the cluster's backups there
+    /// After the backup, delete all but the newest COUNT backups of this cluster from the directory
+    /// or bucket
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     last: Option<u32>,
-    /// Encrypt the backup with the key in this file, which `mooseng key` has written
+    /// Encrypt the backup with this key file, created by `mooseng key`
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
     #[command(subcommand)]
@@ -35,12 +36,14 @@ pub(super) struct BackupArgs {
 
 #[derive(Subcommand)]
 enum BackupCommand {
-    /// Keep the bytes of removed and overwritten files for a time, so that a younger backup finds
-    /// all its bytes
+    /// Set how long deleted data is retained for metadata backups
+    ///
+    /// The data of deleted and overwritten files stays on the chunkservers for this long, so that
+    /// any metadata backup taken within that period can be restored in full.
     Keep {
-        /// Such as 3h; 0 frees them at once
+        /// Retention period, such as 3h; 0 frees deleted data immediately
         time: String,
-        /// Change nothing if a time was ever set
+        /// Do nothing if a retention period has ever been set
         #[arg(long)]
         unless_set: bool,
     },
@@ -48,13 +51,14 @@ enum BackupCommand {
 
 #[derive(Subcommand)]
 pub(super) enum MoveCommand {
-    /// Set how fast bytes move for rebalancing, compaction and conversion in the whole cluster
+    /// Limit the rate of rebalancing, compaction and conversion
+    ///
+    /// The limit applies to the cluster as a whole.
     Limit {
-        /// Bytes per second, such as 100M; 0 pauses; `default` is 8M for each chunkserver, at least
-        /// 32M
+        /// Bytes per second, such as 100M; 0 pauses data movement; `default` is 8M per chunkserver,
+        /// with a minimum of 32M
         speed: String,
-        /// Set the limit of repair and drains instead; by `default` they have none, and they cannot
-        /// be paused
+        /// Limit repair and drains instead; they are unlimited by `default` and cannot be paused
         #[arg(long)]
         repair: bool,
     },
@@ -66,7 +70,7 @@ pub(super) async fn limit(
 ) -> Result<(), Fail> {
     let bad = || {
         Fail::usage(format!(
-            "`{speed}` is no speed: name bytes per second, such as 100M, or `default`"
+            "`{speed}` is not a valid rate: specify bytes per second, such as 100M, or `default`"
         ))
     };
     let limit = (speed != "default").then(|| units::bytes(&speed).ok_or_else(bad)).transpose()?;
@@ -76,9 +80,9 @@ pub(super) async fn limit(
     let kind = limit.map_or(Kind::DefaultMoveLimit(true), Kind::MoveBytesPerSecond);
     common.connect()?.set_upkeep(kind).await?;
     let text = match limit {
-        None => "the limit of moves follows the number of chunkservers".to_owned(),
-        Some(0) => "moves are paused".to_owned(),
-        Some(limit) => format!("bytes move at up to {} a second", out::size(limit)),
+        None => "the data movement limit now scales with the number of chunkservers".to_owned(),
+        Some(0) => "data movement is paused".to_owned(),
+        Some(limit) => format!("data movement is limited to {}/s", out::size(limit)),
     };
     common.print(&json!({ "move_bytes_per_second": limit }), &text);
     Ok(())
@@ -87,12 +91,13 @@ pub(super) async fn limit(
 async fn limit_repair(common: &Common, limit: Option<u64>) -> Result<(), Fail> {
     if limit == Some(0) {
         return Err(Fail::usage(
-            "repair cannot be paused: name a speed or `default`, or see `mooseng chunkserver maintain`",
+            "repair cannot be paused: specify a rate or `default`, or see `mooseng chunkserver \
+             maintain`",
         ));
     }
     common.connect()?.set_upkeep(Kind::RepairBytesPerSecond(limit.unwrap_or(0))).await?;
-    let text = limit.map_or("repair has no limit".to_owned(), |it| {
-        format!("repair rebuilds up to {} a second", out::size(it))
+    let text = limit.map_or("the repair rate is unlimited".to_owned(), |it| {
+        format!("repair is limited to {}/s", out::size(it))
     });
     common.print(&json!({ "repair_bytes_per_second": limit }), &text);
     Ok(())
@@ -107,18 +112,20 @@ pub(super) async fn run(common: &Common, args: BackupArgs) -> Result<(), Fail> {
             let key = args.key.as_deref().map(key::read).transpose()?;
             back_up(common, &path, args.last, key.as_ref()).await
         }
-        _ => Err(Fail::usage("`mooseng backup keep` takes no file")),
+        _ => Err(Fail::usage("`mooseng backup keep` does not take a file")),
     }
 }
 
 async fn keep(common: &Common, time: &str, unless_set: bool) -> Result<(), Fail> {
-    let bad = || Fail::usage(format!("`{time}` is no time: name one with a unit, such as 3h"));
+    let bad = || Fail::usage(format!("`{time}` is not a valid duration: include a unit, as in 3h"));
     let ms = units::time_ms(time).ok_or_else(bad)?;
     let kind = if unless_set { Kind::DefaultKeepMs(ms) } else { Kind::KeepMs(ms) };
     let ms = common.connect()?.set_upkeep(kind).await?;
     let text = match ms {
-        0 => "removed bytes are freed at once, unless the trash or a snapshot has them".to_owned(),
-        _ => format!("removed bytes are kept for {}", span(ms)),
+        0 => {
+            "deleted data is freed immediately, unless it is in the trash or a snapshot".to_owned()
+        }
+        _ => format!("deleted data is kept for {}", span(ms)),
     };
     common.print(&json!({ "keep_seconds": ms / 1000 }), &text);
     Ok(())
@@ -134,11 +141,12 @@ async fn back_up(
     let means_directory = last.is_some() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
     if bucket.is_some() && key.is_none() {
         return Err(Fail::usage(
-            "a backup has the cluster's keys, so a bucket gets it only encrypted: add --key; `mooseng key` writes one",
+            "a metadata backup contains the cluster's private keys, so it must be encrypted to be \
+             stored in a bucket: create a key with `mooseng key` and add --key",
         ));
     } else if bucket.is_none() && means_directory && !path.is_dir() {
-        let remedy = if last.is_some() { "--last needs one" } else { "create it" };
-        return Err(Fail::usage(format!("{} is no directory: {remedy}", path.display())));
+        let remedy = if last.is_some() { "--last requires one" } else { "create it" };
+        return Err(Fail::usage(format!("{} is not a directory: {remedy}", path.display())));
     }
     let masters = common.connect()?;
     let (file, head, bytes) = match &bucket {
@@ -160,12 +168,14 @@ async fn back_up(
     let mut text = format!("{}: {}, {}", file.display(), describe(&head), out::size(bytes));
     if bucket.is_none() && common.locator().is_inside(&file, &masters).await {
         eprintln!(
-            "mooseng: warning: {} lies in the cluster itself, and would be lost with its masters: copy it elsewhere",
+            "mooseng: warning: {} is stored in the cluster itself and would be lost with the \
+             masters: copy it elsewhere",
             file.display()
         );
     }
     if keep_ms == 0 {
-        text += "\nnote: the bytes of files that are removed or overwritten from now on are freed at once; see `mooseng backup keep`";
+        text += "\nnote: deleted or overwritten data is freed immediately, so this backup cannot \
+            restore it; see `mooseng backup keep`";
     }
     let result = json!({ "file": file.to_string_lossy(), "bytes": bytes, "backup": about(&head) });
     common.print(&result, &text);
@@ -205,7 +215,8 @@ async fn fetch_into(
 
 /// A private directory that goes with the returned value.
 pub(super) fn scratch() -> Result<tempfile::TempDir, Fail> {
-    let no_room = |error| Fail::new(format!("no temporary directory: {error}; set TMPDIR"));
+    let no_room =
+        |error| Fail::new(format!("cannot create a temporary directory: {error}; set TMPDIR"));
     tempfile::Builder::new().prefix("mooseng-backup-").tempdir().map_err(no_room)
 }
 
@@ -217,7 +228,9 @@ pub(super) async fn find(path: &Path, scratch: &Path) -> Result<PathBuf, Fail> {
 
     let url = path.to_string_lossy();
     let named = url.rsplit_once('/').filter(|(_, name)| name.ends_with(".backup"));
-    let (prefix, name) = named.ok_or_else(|| Fail::usage(format!("{url}: name a backup in it")))?;
+    let (prefix, name) = named.ok_or_else(|| Fail::usage(format!(
+        "{url}: specify a .backup file in the bucket"
+    )))?;
     let file = scratch.join(name);
     Bucket::open(prefix.as_ref())?.download(name, &file, u64::MAX).await.map(|()| file)
 }
@@ -249,13 +262,13 @@ pub(super) async fn newest(
     for name in names.into_iter().rev() {
         match head_of(&name).await {
             Ok(head) if (head.epoch, head.index) > (latest.epoch, latest.index) => {
-                eprintln!("mooseng: {name} is newer than {newest}, whose time is wrong");
+                eprintln!("mooseng: {name} is newer than {newest}, whose timestamp is wrong");
                 (newest, latest) = (name, head);
             }
             Ok(_) => {}
             // It may be the newest one, since the time of the best one so far is wrong.
             Err(fail) if latest.time_ns > mooseng_core::seam::wall_ns() => return Err(fail),
-            Err(fail) => eprintln!("mooseng: warning: an earlier backup is ignored: {fail}"),
+            Err(fail) => eprintln!("mooseng: warning: ignoring an earlier backup: {fail}"),
         }
     }
     Ok(path.join(newest))
@@ -271,11 +284,11 @@ fn backups_among(path: &Path, mut names: Vec<String>) -> Result<Vec<String>, Fai
         }
         (_, Some(last)) => Err(Fail::at(
             path,
-            format!("the backups there are of several clusters: name one, such as {last}"),
+            format!("found backups of several clusters: specify one file, such as {last}"),
         )),
         (_, None) => Err(Fail::at(
             path,
-            "there is no backup: name the place that `mooseng backup` was given",
+            "no backups found: specify the location that you gave to `mooseng backup`",
         )),
     }
 }
@@ -283,7 +296,7 @@ fn backups_among(path: &Path, mut names: Vec<String>) -> Result<Vec<String>, Fai
 /// The directory of a file, and its name there.
 fn place(file: &Path) -> Result<(Arc<dyn Disk>, &str), BackupError> {
     let name = file.file_name().and_then(|name| name.to_str());
-    let name = name.ok_or_else(|| std::io::Error::other("the file needs a name in UTF-8"))?;
+    let name = name.ok_or_else(|| std::io::Error::other("the file name must be valid UTF-8"))?;
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
     Ok((RealDisk::open(dir.unwrap_or(Path::new(".")))?, name))
 }
@@ -291,7 +304,10 @@ fn place(file: &Path) -> Result<(Arc<dyn Disk>, &str), BackupError> {
 /// Opens a backup. With a key it must be encrypted, because the user then counts on its authenticity.
 pub(super) fn open(file: &Path, key: Option<&Key>) -> Result<Backup, Fail> {
     if file.is_dir() {
-        return Err(Fail::usage(format!("{} is a directory: name a backup in it", file.display())));
+        return Err(Fail::usage(format!(
+            "{} is a directory: specify a backup file in it",
+            file.display()
+        )));
     }
     let opened =
         place(file).and_then(|(disk, name)| Backup::open(disk.open(name, OpenMode::Read)?, key));
@@ -299,7 +315,7 @@ pub(super) fn open(file: &Path, key: Option<&Key>) -> Result<Backup, Fail> {
     if key.is_some() && !backup.is_encrypted() {
         return Err(Fail::at(
             file,
-            "the backup is not encrypted: if you trust it, leave --key out",
+            "the backup is not encrypted: if you trust it, omit --key",
         ));
     }
     Ok(backup)

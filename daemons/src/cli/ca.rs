@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 #[derive(Args)]
 pub(super) struct Consent {
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }
@@ -24,7 +24,7 @@ impl Consent {
         if self.yes {
             return Ok(());
         }
-        eprintln!("go on? [y/N]");
+        eprintln!("continue? [y/N]");
         let mut answer = String::new();
         let _ = std::io::stdin().read_line(&mut answer);
         if matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
@@ -36,34 +36,44 @@ impl Consent {
 
 #[derive(Subcommand)]
 pub(super) enum CaCommand {
-    /// Give a cluster from version 0.1.0 its identity while it runs, and sign the processes that it
-    /// has
+    /// Create a CA for a cluster that was set up with version 0.1.0
+    ///
+    /// The cluster stays online, and its existing processes are issued credentials.
     Create(Consent),
-    /// From now on refuse every process without a credential
+    /// Start rejecting processes that have no credential
     Enforce(Consent),
-    /// Draw a new root and new ticket keys, and end all tokens; every process is signed anew while
-    /// it runs
+    /// Rotate the CA and revoke all join tokens, without restarts
+    ///
+    /// Generates a new root certificate and new ticket keys. Every process gets a new certificate
+    /// while it is running.
     Rotate,
-    /// Show the keys that the cluster has admitted
+    /// List the identity keys that the cluster has admitted
     List,
-    /// Write a credential for a monitoring system or for `mooseng ui`: it reads the state of the
-    /// cluster, changes nothing, and cannot mount
+    /// Create a read-only credential for monitoring or the dashboard
+    ///
+    /// The credential can read the cluster's state, for example for `mooseng ui`. It cannot change
+    /// anything or mount the filesystem.
     Reader {
-        /// The name under which `ca list` shows its key
+        /// Name to show for its identity key in `ca list`
         name: String,
-        /// File for the credential [default: NAME.credential]
+        /// Output file for the credential [default: NAME.credential]
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },
-    /// Write a credential with all rights, for a job that makes backups on another machine
+    /// Create an administrator credential
+    ///
+    /// The credential has full access. Use it, for example, for a backup job on another machine.
     Administrator {
-        /// File for the credential
+        /// Output file for the credential
         #[arg(long, value_name = "FILE", default_value = "administrator.credential")]
         out: PathBuf,
     },
-    /// Forget an admitted key, except that of a master in the group and the first one of an export
+    /// Revoke an identity key
+    ///
+    /// You cannot revoke the key of a master that is a member of the cluster, or the key that was
+    /// created together with an export.
     Revoke {
-        /// The key, as `ca list` shows it
+        /// Identity key, as shown by `ca list`
         key: String,
     },
 }
@@ -76,9 +86,9 @@ enum Joiner {
 
 #[derive(Args)]
 pub(super) struct TokenArgs {
-    /// What the token admits, any number of times
+    /// Role that the join token is for; the token can be used any number of times
     role: Joiner,
-    /// End all earlier tokens and invitations of this role
+    /// Revoke all earlier join tokens and invitations for this role
     #[arg(long)]
     rotate: bool,
 }
@@ -92,25 +102,26 @@ enum Invited {
 
 #[derive(Args)]
 pub(super) struct InviteArgs {
-    /// What the new machine becomes; a master's token works once, the others for any number of
-    /// machines
+    /// Role of the new machine; a master's join token is single-use, the others work for any number
+    /// of machines
     role: Invited,
-    /// The export that a mount gets [default: all]
+    /// Export that the new client will mount [default: all]
     #[arg(long, value_name = "NAME")]
     export: Option<String>,
-    /// How long the token works, such as 30min or 7d; at most a year [default: 24h]
+    /// How long the join token is valid, such as 30min or 7d; at most one year [default: 24h]
     #[arg(long, value_name = "TIME")]
     valid: Option<String>,
-    /// End all earlier invitations of this role
+    /// Revoke all earlier invitations for this role
     #[arg(long)]
     rotate: bool,
 }
 
 #[derive(Args)]
 pub(super) struct AdmitArgs {
-    /// The code that the process has printed
+    /// Code printed by the waiting process
     code: String,
-    /// Give a mount the rights of this export [default: the whole filesystem, also for root]
+    /// Give a client the permissions of this export [default: the whole filesystem, with root
+    /// access]
     #[arg(long, value_name = "EXPORT")]
     like: Option<String>,
     #[command(flatten)]
@@ -129,7 +140,10 @@ pub(super) async fn run(common: &Common, command: CaCommand) -> Result<(), Fail>
             let made = masters.add_reader(&name, &place).await?;
             common.print(
                 &made,
-                &format!("{place} only reads; use it as:  mooseng --credential {place} health"),
+                &format!(
+                    "created read-only credential {place}; use it as:  mooseng --credential \
+                     {place} health"
+                ),
             );
             return Ok(());
         }
@@ -137,7 +151,10 @@ pub(super) async fn run(common: &Common, command: CaCommand) -> Result<(), Fail>
             let place = export::new_file(&out)?;
             let made = masters.add_administrator(&place).await?;
             let line =
-                format!("{place} has all rights; use it as:  mooseng --credential {place} status");
+                format!(
+                    "created administrator credential {place}; use it as:  mooseng --credential \
+                     {place} status"
+                );
             common.print(&made, &line);
             return Ok(());
         }
@@ -146,16 +163,16 @@ pub(super) async fn run(common: &Common, command: CaCommand) -> Result<(), Fail>
             if status.has_identity {
                 let count = status.in_clear.len();
                 consent.ask(
-                    &format!("{count} processes have no credential, and will be refused"),
+                    &format!("{count} processes have no credential and will be rejected"),
                     &status.in_clear,
                 )?;
             }
-            (masters.enforce().await?, "the cluster refuses every process without a credential")
+            (masters.enforce().await?, "the cluster now rejects processes without a credential")
         }
         CaCommand::Rotate => {
-            (masters.rotate().await?, "the cluster has a new root; earlier tokens have ended")
+            (masters.rotate().await?, "rotated the root certificate and revoked all join tokens")
         }
-        CaCommand::Revoke { key } => (masters.revoke(&key).await?, "the key is revoked"),
+        CaCommand::Revoke { key } => (masters.revoke(&key).await?, "revoked the identity key"),
     };
     masters.update_credential().await;
     common.print(&done, text);
@@ -166,19 +183,19 @@ async fn create(common: &Common, consent: &Consent) -> Result<(), Fail> {
     let status = common.connect()?.status().await?;
     if status.has_identity {
         return Err(Fail::new(
-            "the cluster has an identity already: `mooseng ca rotate` renews it",
+            "the cluster already has a CA: use `mooseng ca rotate` to replace it",
         ));
     }
     credentials::shelf()?;
     consent.ask(
-        "these processes get a credential, with all the rights that they have now",
+        "these processes will be issued credentials with their current permissions",
         &status.in_clear,
     )?;
     let new = common.connect()?.create_identity().await?;
     let path = &new.credential;
     let text = format!(
-        "the administrator's credential is {path}\nwhen `mooseng status` names no process in \
-         clear, run `mooseng ca enforce`"
+        "the administrator credential is {path}\nwhen `mooseng status` lists no more unencrypted \
+         processes, run `mooseng ca enforce`"
     );
     common.print(&new, &text);
     Ok(())
@@ -198,7 +215,7 @@ async fn list(common: &Common) -> Result<(), Fail> {
 
 pub(super) async fn token(common: &Common, args: TokenArgs) -> Result<(), Fail> {
     let (role, then) = match args.role {
-        Joiner::Master => (NodeRole::Master, "\nthen give it a vote:  mooseng master add ADDRESS"),
+        Joiner::Master => (NodeRole::Master, "\nthen make it a voter:  mooseng master add ADDRESS"),
         Joiner::Chunkserver => (NodeRole::Chunkserver, ""),
     };
     let token = common.connect()?.token(role, args.rotate).await?;
@@ -218,7 +235,9 @@ pub(super) async fn invite(common: &Common, args: InviteArgs) -> Result<(), Fail
     });
     let valid_ms = args.valid.map_or(Ok(usual.valid_ms), |typed| {
         let wrong =
-            || Fail::usage(format!("--valid {typed} is no time: give one such as 30min or 7d"));
+            || Fail::usage(format!(
+                "--valid {typed} is not a valid duration: use a value such as 30min or 7d"
+            ));
         units::time_ms(&typed).ok_or_else(wrong)
     })?;
     let export = args.export.unwrap_or(usual.export);
@@ -237,7 +256,7 @@ pub(super) async fn invite(common: &Common, args: InviteArgs) -> Result<(), Fail
 pub(super) async fn admit(common: &Common, args: AdmitArgs) -> Result<(), Fail> {
     let malformed = || {
         Fail::usage(format!(
-            "`{}` is no code: copy the 32 digits that the waiting process has printed",
+            "`{}` is not a valid code: copy the 32 digits printed by the waiting process",
             args.code
         ))
     };
@@ -246,18 +265,18 @@ pub(super) async fn admit(common: &Common, args: AdmitArgs) -> Result<(), Fail> 
     let waiting = masters.find_waiting(code, args.like).await?;
     let rights = match (waiting.role, &waiting.export) {
         (_, Some(export)) => export::describe(export),
-        (NodeRole::Master, _) => "gets all metadata and the cluster's root key".to_owned(),
-        (NodeRole::Chunkserver, _) => "stores bytes of all volumes".to_owned(),
+        (NodeRole::Master, _) => "receives all metadata and the CA's private key".to_owned(),
+        (NodeRole::Chunkserver, _) => "stores data from all volumes".to_owned(),
         _ => "may read and change everything".to_owned(),
     };
     let lines = [
         format!("role     {} {}", waiting.role.word(), waiting.name),
         format!("address  {}", waiting.address),
-        format!("rights   {rights}"),
+        format!("access   {rights}"),
     ];
-    args.consent.ask("this process waits under the code", &lines)?;
+    args.consent.ask("this process is waiting to be admitted with that code", &lines)?;
     let admitted = masters.admit(waiting).await?;
-    let text = format!("the {} at {} is admitted", admitted.role, admitted.address);
+    let text = format!("admitted the {} at {}", admitted.role, admitted.address);
     common.print(&admitted, &text);
     Ok(())
 }

@@ -28,28 +28,30 @@ const STORED_EVERY: Duration = Duration::from_secs(1);
 pub(super) struct FeedArgs {
     /// Any path in the volume
     dir: PathBuf,
-    /// Without this the command shows the feed that has the changes at the path
+    /// Enable or disable the change feed; omit this to show the feed that covers the path
     #[arg(value_name = "on|off")]
     state: Option<String>,
-    /// How much the masters keep of it, 1M to 1T; a change takes about 50 bytes [default: 64M]
+    /// Maximum size of the change feed, from 1M to 1T; each change takes about 50 bytes [default:
+    /// 64M]
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
     size: Option<String>,
 }
 
 pub(super) async fn feed(common: &Common, args: FeedArgs) -> Result<(), Fail> {
     let switch = |word: &str| {
-        let why = format!("`{}` is neither on nor off", out::plain(word));
+        let why = format!("`{}` is not valid: use `on` or `off`", out::plain(word));
         units::switch(word).ok_or(Fail::usage(why))
     };
     let size = |word: &str| {
-        let why = format!("--size {} is no size of a feed: give 1M to 1T", out::plain(word));
+        let why =
+            format!("--size {} is not a valid change feed size: use 1M to 1T", out::plain(word));
         units::bytes(word).filter(|it| (LEAST_BYTES..=1 << 40).contains(it)).ok_or(Fail::usage(why))
     };
     let is_on = args.state.as_deref().map(switch).transpose()?;
     let size = args.size.as_deref().map(size).transpose()?;
     let volume = common.locator().resolve_volume(&args.dir)?;
     let bytes_max = match (is_on, size) {
-        (Some(false), Some(_)) => return Err(Fail::usage("a feed that is off has no --size")),
+        (Some(false), Some(_)) => return Err(Fail::usage("--size cannot be used with `off`")),
         (Some(false), None) => Some(0),
         // A second `on` keeps the size.
         (Some(true), None) => {
@@ -59,17 +61,21 @@ pub(super) async fn feed(common: &Common, args: FeedArgs) -> Result<(), Fail> {
     };
     let mut feed = volume.feed(bytes_max).await?;
     if feed.preparing && bytes_max.is_some_and(|it| it > 0) {
-        eprintln!("note: the leader records once where all names are; it goes on if you stop this");
+        eprintln!(
+            "note: the leader is indexing the existing files; it continues if you interrupt this"
+        );
         while feed.preparing {
             tokio::time::sleep(PAUSE).await;
             feed = volume.feed(None).await?;
         }
     }
     let text = match feed.volume.as_deref().map(out::plain) {
-        None => format!("{}: no feed has its changes", shown(&args.dir)),
-        Some(volume) if feed.preparing => format!("the leader is preparing the feed of {volume}"),
+        None => format!("{}: not covered by a change feed", shown(&args.dir)),
+        Some(volume) if feed.preparing => {
+            format!("the leader is preparing the change feed of {volume}")
+        }
         Some(volume) => format!(
-            "the feed of {volume} is on, and has {} changes in {} of {}",
+            "the change feed of {volume} is on and has {} changes ({} of {} used)",
             feed.changes,
             out::size(feed.bytes),
             out::size(feed.bytes_max)
@@ -81,13 +87,13 @@ pub(super) async fn feed(common: &Common, args: FeedArgs) -> Result<(), Fail> {
 
 #[derive(clap::Args)]
 pub(super) struct WatchArgs {
-    /// A directory on a mount; with --masters or --grpc, also its path from the root of the cluster's
-    /// filesystem
+    /// Directory on a mount; with --masters or --grpc, you can also give its path from the
+    /// cluster's root directory
     dir: PathBuf,
-    /// Where to begin; `--json` gives each change its cursor
+    /// Where in the change feed to start; --json prints the cursor of each change
     #[arg(long, value_name = "now|oldest|CURSOR", default_value = "now")]
     from: String,
-    /// Keep the cursor in this file. If the file exists, go on from there instead of --from
+    /// Save the cursor in this file; if the file exists, resume from its cursor and ignore --from
     #[arg(long, value_name = "FILE")]
     cursor_file: Option<PathBuf>,
 }
@@ -98,21 +104,24 @@ fn shown(path: &Path) -> String {
 
 impl WatchArgs {
     fn start(&self) -> Result<Start, Fail> {
-        let why = "is no start: give `now`, `oldest` or the cursor of a change";
+        let why = "is not a valid position: use `now`, `oldest` or the cursor of a change";
         let given = Start::parse(self.from.trim());
         let given = given.ok_or(Fail::usage(format!("--from {} {why}", out::plain(&self.from))))?;
         let Some(file) = &self.cursor_file else { return Ok(given) };
         let real = |path: &Path| std::fs::canonicalize(path).ok();
         let folder = std::path::absolute(file).ok().and_then(|file| real(file.parent()?));
         if folder.zip(real(&self.dir)).is_some_and(|(folder, dir)| folder.starts_with(dir)) {
-            return Err(Fail::at(file, "each write of it would be a change: keep it elsewhere"));
+            return Err(Fail::at(
+                file,
+                "the cursor file is inside the watched directory: move it elsewhere",
+            ));
         }
         match std::fs::read_to_string(file) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(given),
             Err(error) => Err(Fail::at(file, error)),
             Ok(text) if text.trim().is_empty() => Ok(given),
             Ok(text) => Start::parse(text.trim())
-                .ok_or_else(|| Fail::at(file, "it holds no cursor: name another file")),
+                .ok_or_else(|| Fail::at(file, "not a cursor file: specify a different file")),
         }
     }
 }
@@ -136,7 +145,7 @@ pub(super) async fn watch(common: &Common, args: WatchArgs) -> Result<(), Fail> 
             Found::End => return Err(Fail::at(&args.dir, "the directory was removed")),
             Found::Nothing(why) => {
                 if is_reading.replace(false) != Some(false) {
-                    eprintln!("note: {why}; the watch waits, and misses nothing");
+                    eprintln!("note: {why}; retrying (no changes will be missed)");
                 }
                 tokio::time::sleep(PAUSE).await;
                 continue;
@@ -207,8 +216,8 @@ pub(super) fn trash(common: &Common, dir: &Path) -> Result<(), Fail> {
     }
     match all.len() {
         _ if common.json => out::json(&all),
-        0 => say!("{}: the trash has nothing of it that you may see", shown(dir)),
-        _ => out::table(&["REMOVED", "USER", "HOST", "NAME"], rows),
+        0 => say!("{}: the trash has no files from this directory that you can access", shown(dir)),
+        _ => out::table(&["DELETED", "USER", "HOST", "NAME"], rows),
     }
     Ok(())
 }

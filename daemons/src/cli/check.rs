@@ -27,7 +27,7 @@ pub(super) async fn run(
     tokio::select! {
         signal = stop.wait() => {
             drop(scratch.close());
-            eprintln!("mooseng: the check was stopped by {signal}");
+            eprintln!("mooseng: the check was interrupted by {signal}");
             std::process::exit(1)
         }
         checked = check(common, (file, key.as_ref()), dir.to_owned()) => checked,
@@ -66,7 +66,7 @@ async fn check(
     let mut damage = (!violations.is_empty()).then(|| {
         let more = if violations.len() == VIOLATIONS_MAX { " or more" } else { "" };
         format!(
-            "{}{more} rows of the tables contradict others: keep the older backups, and check them",
+            "{}{more} metadata records are inconsistent: keep your older backups and check them",
             violations.len()
         )
     });
@@ -76,7 +76,11 @@ async fn check(
         lines.extend(scrubbed.iter().filter_map(describe_scrub));
         let faulty = scrubbed.iter().find(|master| master.is_faulty());
         damage = damage.or(faulty.map(|it| {
-            format!("the tables of master m{} are {}: see `mooseng health`", it.node, it.tables)
+            format!(
+                "the metadata database of master m{} is {}: see `mooseng health`",
+                it.node,
+                it.tables
+            )
         }));
         result["masters"] = json!(scrubbed);
 
@@ -87,19 +91,22 @@ async fn check(
         );
         lines.extend((unknown > 0).then(|| {
             format!(
-                "note: {} were in replicas that no row names, when their servers last reported",
+                "note: the chunkservers last reported {} in replicas that the metadata does not \
+                 refer to",
                 out::size(unknown)
             )
         }));
         damage = damage.or(match (files.unreadable.len(), files.complete) {
             (0, true) => None,
-            (0, false) => Some("not all replicas are known yet: repeat the check".to_owned()),
+            (0, false) => {
+                Some("not all replicas have been reported yet: run the check again".to_owned())
+            }
             (count, _) => Some(format!("{count} files cannot be read: see `mooseng status`")),
         });
         result["unreadable"] = json!(files.unreadable);
         (result["complete"], result["unknown_bytes"]) = (json!(files.complete), json!(unknown));
     }
-    let verdict = if was_repaired { "no damage is left" } else { "no damage was found" };
+    let verdict = if was_repaired { "no damage remains" } else { "no damage found" };
     lines.extend(damage.is_none().then(|| verdict.to_owned()));
     if common.json {
         out::json(&result)
@@ -114,9 +121,9 @@ fn describe_scrub(master: &ScrubbedMaster) -> Option<String> {
     let node = master.node;
     Some(match (master.tables, &master.finding) {
         ("silent", _) => {
-            format!("note: master m{node} does not answer, so its tables were not checked")
+            format!("note: master m{node} is not responding, so its metadata was not checked")
         }
-        ("too_old", _) => format!("note: master m{node} is too old to check its tables"),
+        ("too_old", _) => format!("note: master m{node} is too old to check its metadata"),
         (state, finding) => format!("{state}  master m{node}: {}", out::plain(finding.as_ref()?)),
     })
 }

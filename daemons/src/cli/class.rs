@@ -10,58 +10,65 @@ use std::path::{Path, PathBuf};
 
 #[derive(Subcommand)]
 pub(super) enum ClassCommand {
-    /// Create a storage class, or give one that exists other regions; its chunks then move. Without
-    /// a flag its regions stay
+    /// Create or update a storage class
+    ///
+    /// If you change the regions of an existing class, its chunks are moved. If you specify none of
+    /// --home, --survive and --copy, the class keeps its regions.
     Create {
-        /// Name of the new class
+        /// Name of the storage class
         name: String,
-        /// 1+1 is two copies, 4+2 is four data and two parity shards
+        /// Layout as K+M: 1+1 is 2 replicas, 4+2 is 4 data and 2 parity shards
         layout: String,
-        /// The region of its chunks [default: that of the writer]
+        /// Region in which to store the chunks [default: the region of the writing client]
         #[arg(long, value_name = "REGION")]
         home: Option<String>,
-        /// With `region`, no region gets more shards than may be lost [default: server]
+        /// Failure to survive; with `region`, no region stores more shards than the layout can
+        /// afford to lose [default: server]
         #[arg(long, value_name = "LOSS", value_parser = ["server", "region"])]
         survive: Option<String>,
-        /// Regions that get a copy of the data in the background; fsync does not wait for it
+        /// Regions that get an asynchronous remote replica; fsync does not wait for it
         #[arg(long, value_name = "REGION", value_delimiter = ',')]
         copy: Vec<String>,
-        /// Convert data of this age to another layout, such as --after 30d 8+3; `--after never`
-        /// ends that
+        /// Convert data to another layout when it reaches this age, as in --after 30d 8+3; `--after
+        /// never` disables conversion
         #[arg(long, num_args = 1..=2, value_names = ["AGE", "LAYOUT"], action = clap::ArgAction::Set)]
         after: Vec<String>,
-        /// The kind of disk, such as ssd, or `any`; behind --after the one for data of that age.
-        /// Kinds that are not named stay
-        #[arg(long, value_name = "KIND")]
+        /// Device class, such as ssd, or `any`; when placed after --after, it applies to the aged
+        /// data. A device class that you omit is left unchanged
+        #[arg(long, value_name = "DEVICE_CLASS")]
         on: Vec<String>,
-        /// Use no other kind of disk when this one is full or absent; writes then fail.
-        /// `--strict=false` ends that
+        /// Fail writes instead of falling back to another device class when the chosen one is full
+        /// or absent; `--strict=false` allows fallback again
         #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
         strict: Option<bool>,
     },
-    /// Remove a storage class that no file or directory has
+    /// Remove a storage class that no file or directory uses
     Remove {
-        /// Name of the class
+        /// Name of the storage class
         name: String,
     },
-    /// Show all storage classes
+    /// List storage classes
     List,
-    /// Choose the class of a file, or of a directory for everything created in it from now on
+    /// Set the storage class of a file or directory
+    ///
+    /// A directory's class applies to everything that is created in it from now on.
     Set {
-        /// A file or directory on a mount; with --masters or --grpc, also its path from the root of
-        /// the cluster's filesystem
+        /// File or directory on a mount; with --masters or --grpc, you can also give its path from
+        /// the cluster's root directory
         path: PathBuf,
-        /// Name of a class, or a layout such as 4+2
+        /// Name of a storage class, or a layout such as 4+2
         class: String,
-        /// Also give it to everything below the path, and convert the bytes that the files have;
-        /// needs a mount
+        /// Also apply the class to everything under the path, and convert existing data; requires a
+        /// mount
         #[arg(long)]
         existing: bool,
     },
-    /// Show the class of a file or directory, and the bytes of a file that are stored otherwise
+    /// Show the storage class of a file or directory
+    ///
+    /// For a file, also shows how much of its data is not stored as the class specifies.
     Get {
-        /// A file or directory on a mount; with --masters or --grpc, also its path from the root of
-        /// the cluster's filesystem
+        /// File or directory on a mount; with --masters or --grpc, you can also give its path from
+        /// the cluster's root directory
         path: PathBuf,
     },
 }
@@ -89,7 +96,7 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
             let policy = class.map(policy_text).unwrap_or_default();
             let is_kept = !is_given && class.is_some_and(|class| !regions_text(class).is_empty());
             let note = if is_kept {
-                " (kept as it was; `--survive server` alone removes that)"
+                " (regions unchanged; to clear them, specify only `--survive server`)"
             } else {
                 ""
             };
@@ -97,7 +104,7 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
         }
         ClassCommand::Remove { name } => {
             let removed = common.connect()?.remove_class(&name).await?;
-            common.print(&removed, &format!("class {name} is removed"));
+            common.print(&removed, &format!("removed class {name}"));
         }
         ClassCommand::List => list(common, &common.connect()?.list_classes().await?),
         ClassCommand::Set { path, class, existing } => {
@@ -109,9 +116,10 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
             };
             let chosen = target?.set_class(&class, existing).await?;
             let converts = |files| {
-                let are = if files == 1 { "file is" } else { "files are" };
+                let noun = if files == 1 { "file" } else { "files" };
                 format!(
-                    "; {files} {are} converted in the background, and `mooseng status` shows what waits"
+                    "; converting {files} {noun} in the background (see `mooseng status` for \
+                     progress)"
                 )
             };
             let note = chosen.files.map(converts).unwrap_or_default();
@@ -139,12 +147,13 @@ fn describe(path: &Path, found: &ClassOfPath) -> String {
         if !is_wanted || way.alive < width {
             let Stored { data, parity, alive, .. } = way;
             text += &format!(
-                "\n  but {size} are stored as {data}+{parity}, on {alive} of {width} servers that answer"
+                "\n  but {size} is stored as {data}+{parity}, with {alive} of {width} chunkservers \
+                 reachable"
             );
         }
     }
     if found.waiting_bytes > 0 {
-        text += &format!("\n  {} wait for conversion", out::size(found.waiting_bytes));
+        text += &format!("\n  {} waiting for conversion", out::size(found.waiting_bytes));
     }
     text
 }
@@ -187,13 +196,16 @@ fn kinds(
         ([first, later], 1, true) => [Some(first), Some(later)],
         _ => {
             return Err(Fail::usage(
-                "give --on once, or before and behind --after, as in --on ssd --after 30d 8+3 --on hdd",
+                "specify --on once, or once before and once after --after, as in --on ssd --after \
+                 30d 8+3 --on hdd",
             ));
         }
     };
     let read = |word: &String| {
         let bad =
-            || Fail::usage(format!("--on `{word}` is no kind of disk: give one word, such as ssd"));
+            || Fail::usage(format!(
+                "--on `{word}` is not a valid device class: use one word, such as ssd"
+            ));
         pb::disk_kind(word)
             .map(|kind| if kind == "any" { String::new() } else { kind })
             .ok_or_else(bad)

@@ -10,7 +10,9 @@ pub(super) async fn run(common: &Common, last: Option<usize>) -> Result<(), Fail
     let mut events = masters.list_events().await?;
     events.drain(..events.len().saturating_sub(last.unwrap_or(usize::MAX)));
     if masters.status().await?.leader == 0 {
-        eprintln!("note: no master leads now, so no events are recorded: see `mooseng health`");
+        eprintln!(
+            "note: there is no leader, so no events are being recorded: see `mooseng health`"
+        );
     }
     if common.json {
         out::json(&events);
@@ -22,7 +24,7 @@ pub(super) async fn run(common: &Common, last: Option<usize>) -> Result<(), Fail
         let time = format!("{} {:02}:{:02}:{:02}", at.date(), at.hour(), at.minute(), at.second());
         vec![
             time,
-            if event.kind == "ended" { "over" } else { event.severity }.to_owned(),
+            if event.kind == "ended" { "resolved" } else { event.severity }.to_owned(),
             event.text,
         ]
     });

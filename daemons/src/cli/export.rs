@@ -11,25 +11,31 @@ use std::path::{Path, PathBuf};
 
 /// The help of `export set --all-as`, which can do less than the same flag of `export create`.
 const SET_ALL_AS: &str =
-    "Another user for an export that was created with --all-as; no other export can get the flag";
+    "Change the user and group that all users are mapped to; only for exports created with \
+     --all-as";
 
 #[derive(Subcommand)]
 pub(super) enum ExportCommand {
-    /// Create an export, and write the credential that `mooseng-mount FILE DIR` takes
+    /// Create an export and its credential
+    ///
+    /// Clients mount the export with `mooseng-mount FILE DIR`, where FILE is the credential.
     Create(CreateArgs),
-    /// Write one more credential for an export; the earlier ones stay valid, and
-    /// `mooseng ca revoke` ends this one
+    /// Create an additional credential for an export
+    ///
+    /// Existing credentials remain valid. You can revoke the new one with `mooseng ca revoke`.
     Credential {
         /// Name of the export
         name: String,
-        /// File for the credential [default: NAME.credential]
+        /// Output file for the credential [default: NAME.credential]
         #[arg(long, short, value_name = "FILE")]
         out: Option<PathBuf>,
     },
-    /// Show all exports
+    /// List exports
     List,
-    /// Change an export; other rights end the sessions of its mounts, which lose what they have not
-    /// synced
+    /// Change an export
+    ///
+    /// Changing the permissions closes the sessions of the export's clients, which lose any
+    /// unsynced data.
     #[command(mut_arg("all_as", |flag| flag.help(SET_ALL_AS)))]
     Set {
         /// Name of the export
@@ -37,11 +43,12 @@ pub(super) enum ExportCommand {
         #[command(flatten)]
         rights: Rights,
     },
-    /// Remove an export and end the sessions of its mounts
+    /// Remove an export and close its clients' sessions
     Remove {
         /// Name of the export
         name: String,
-        /// End its tickets for chunkservers at once, and not within 20 minutes
+        /// Revoke the export's chunkserver tickets immediately; otherwise they expire within 20
+        /// minutes
         #[arg(long)]
         now: bool,
     },
@@ -51,45 +58,46 @@ pub(super) enum ExportCommand {
 pub(super) struct CreateArgs {
     /// Name of the new export
     name: String,
-    /// The volume, on a mount or as its path in the cluster's filesystem; / is all of that
+    /// Volume to export, as a path on a mount or from the cluster's root directory; / is the whole
+    /// filesystem
     #[arg(long, value_name = "DIR")]
     volume: PathBuf,
     #[command(flatten)]
     rights: Rights,
-    /// The credential may also make volumes, quotas, snapshots and exports inside the volume;
-    /// implies --root
+    /// Also allow the credential to manage volumes, quotas, snapshots and exports inside the
+    /// volume; implies --root
     #[arg(long, conflicts_with_all = ["open", "ro", "no_root", "all_as", "from"])]
     manage: bool,
-    /// The credential is for `mooseng send`, which may take snapshots of the volume; implies --ro
+    /// Create a credential for `mooseng send`, which may take snapshots of the volume; implies --ro
     /// and --root
     #[arg(long, conflicts_with_all = ["open", "manage", "rw", "no_root", "all_as"])]
     send: bool,
-    /// Mounts need no credential, only an address of --from
+    /// Allow clients to mount without a credential from the addresses in --from
     #[arg(long, conflicts_with = "out")]
     open: bool,
-    /// File for the credential [default: NAME.credential]
+    /// Output file for the credential [default: NAME.credential]
     #[arg(long, short, value_name = "FILE")]
     out: Option<PathBuf>,
 }
 
 #[derive(Args)]
 pub(super) struct Rights {
-    /// Mounts can only read
+    /// Allow read-only access
     #[arg(long, conflicts_with = "rw")]
     ro: bool,
-    /// Mounts can read and write (the default)
+    /// Allow read-write access (the default)
     #[arg(long)]
     rw: bool,
-    /// Only for these addresses or networks, separated by commas; `any` allows all (the default)
+    /// Allow only these comma-separated addresses or networks; `any` allows all (the default)
     #[arg(long, value_delimiter = ',', value_name = "CIDR")]
     from: Vec<String>,
-    /// Root keeps its rights
+    /// Do not squash root
     #[arg(long, conflicts_with = "no_root")]
     root: bool,
-    /// Root counts as uid 65534 (the default)
+    /// Squash root to UID 65534 (the default)
     #[arg(long)]
     no_root: bool,
-    /// Every user counts as this one
+    /// Map all users to this user and group
     #[arg(long, value_name = "UID:GID")]
     all_as: Option<String>,
 }
@@ -102,7 +110,7 @@ impl Rights {
         let from = match from[..] {
             [] if self.from.is_empty() => None,
             // An unset variable in a script must not open the export to every address.
-            [] => return Err(Fail::usage("--from is empty: name networks, or `any`")),
+            [] => return Err(Fail::usage("--from is empty: specify networks or `any`")),
             ["any" | "*"] => Some(Vec::new()),
             _ => Some(from.into_iter().map(str::to_owned).collect()),
         };
@@ -126,7 +134,7 @@ pub(super) async fn export(common: &Common, command: ExportCommand) -> Result<()
             )?;
             let made = common.connect()?.add_credential(&name, &place).await?;
             common
-                .print(&made, &format!("{} is a new credential of export {name}", made.credential));
+                .print(&made, &format!("created credential {} for export {name}", made.credential));
         }
         ExportCommand::List => {
             let exports = common.connect()?.list_exports().await?;
@@ -134,7 +142,7 @@ pub(super) async fn export(common: &Common, command: ExportCommand) -> Result<()
                 out::json(&exports);
             } else {
                 let rows = exports.iter().map(|export| vec![export.name.clone(), describe(export)]);
-                out::table(&["EXPORT", "RIGHTS"], rows);
+                out::table(&["EXPORT", "ACCESS"], rows);
             }
         }
         ExportCommand::Set { name, rights } => {
@@ -147,7 +155,7 @@ pub(super) async fn export(common: &Common, command: ExportCommand) -> Result<()
         ExportCommand::Remove { name, now } => {
             let removed = common.connect()?.remove_export(&name, now).await?;
             note_copies(&name, &removed.copies, "removed");
-            common.print(&removed, &format!("export {name} is removed"));
+            common.print(&removed, &format!("removed export {name}"));
         }
     }
     Ok(())
@@ -158,11 +166,13 @@ pub(super) async fn export(common: &Common, command: ExportCommand) -> Result<()
 fn note_copies(name: &str, copies: &[ExportCopy], verb: &str) {
     for ExportCopy { name: other, is_reached } in copies {
         if *is_reached {
-            eprintln!("note: export {other} had the same rights as {name}, and is {verb} too");
+            eprintln!(
+                "note: export {other} had the same permissions as {name} and was also {verb}"
+            );
         } else {
             eprintln!(
-                "note: export {other} is not {verb}; if its mount was admitted with --like {name}, \
-                 run `mooseng export remove {other}`"
+                "note: export {other} was not {verb}; if its client was admitted with \
+                 --like {name}, run `mooseng export remove {other}`"
             );
         }
     }
@@ -188,12 +198,14 @@ async fn create(common: &Common, args: CreateArgs) -> Result<(), Fail> {
         Some(place) if args.manage => {
             format!("use it as:  mooseng --credential {place} volume list")
         }
-        Some(place) if args.send => format!("use it as:  mooseng send {place} STORE --key FILE"),
+        Some(place) if args.send => {
+            format!("use it as:  mooseng send {place} REPOSITORY --key FILE")
+        }
         Some(place) => {
-            format!("copy {place} to each machine, and there:  mooseng-mount {} DIR", place.name)
+            format!("copy {place} to each client and run:  mooseng-mount {} DIR", place.name)
         }
         None => format!(
-            "on each machine:  mooseng-mount -o export={name} {} DIR",
+            "on each client, run:  mooseng-mount -o export={name} {} DIR",
             new.masters.join(",")
         ),
     };
@@ -205,18 +217,21 @@ async fn create(common: &Common, args: CreateArgs) -> Result<(), Fail> {
 /// export is made.
 pub(super) fn new_file(path: &Path) -> Result<Place, Fail> {
     let refused =
-        |error| Fail::new(format!("{}: {error}; choose another file with --out", path.display()));
+        |error| Fail::new(format!(
+            "{}: {error}; choose a different file with --out",
+            path.display()
+        ));
     std::fs::File::create_new(path).and_then(|_| std::fs::remove_file(path)).map_err(refused)?;
     credentials::place(path)
 }
 
 /// The rights of an export in one line.
 pub(super) fn describe(export: &Export) -> String {
-    let access = if export.read_only { "read-only" } else { "read and write" };
+    let access = if export.read_only { "read-only" } else { "read-write" };
     let users = match &export.all_as {
         Some(owner) => format!("all as {owner}"),
-        None if export.manage => "manages the volumes inside".to_owned(),
-        None if export.send => "sends snapshots".to_owned(),
+        None if export.manage => "manages nested volumes".to_owned(),
+        None if export.send => "for off-site backups".to_owned(),
         None if export.root => "root allowed".to_owned(),
         None => "root squashed".to_owned(),
     };

@@ -22,7 +22,7 @@ pub(super) async fn info(common: &Common, path: &Path) -> Result<(), Fail> {
         info.class
     );
     if info.waiting_bytes > 0 {
-        say!("{} wait for conversion", out::size(info.waiting_bytes));
+        say!("{} waiting for conversion", out::size(info.waiting_bytes));
     }
     if !info.extents.is_empty() {
         say!("");
@@ -34,7 +34,7 @@ pub(super) async fn info(common: &Common, path: &Path) -> Result<(), Fail> {
         let bytes = info.bytes_left_out;
         say!("");
         say!(
-            "only the first {shown} extents are shown; the others have {} of the file",
+            "only the first {shown} extents are shown; the remaining extents cover {}",
             out::size(bytes)
         );
     }
@@ -43,14 +43,16 @@ pub(super) async fn info(common: &Common, path: &Path) -> Result<(), Fail> {
 
 pub(super) async fn scrub(common: &Common, path: &Path) -> Result<(), Fail> {
     let found = common.locator().resolve(path).await?.scrub().await?;
-    common.print(&found, &format!("{}: {} replicas are good", path.display(), found.good));
+    common.print(&found, &format!("{}: {} replicas are intact", path.display(), found.good));
     match (found.damaged, found.unchecked) {
         (0, 0) => Ok(()),
         (0, unchecked) => Err(Fail::new(format!(
-            "{unchecked} replicas were not checked, because their servers do not answer or they have moved: repeat the command"
+            "{unchecked} replicas were not checked because they moved or their chunkservers are \
+             not responding: run the command again"
         ))),
         (damaged, unchecked) => Err(Fail::new(format!(
-            "{damaged} replicas are damaged, and {unchecked} not checked; repair rebuilds what it can, and `mooseng file at-risk` lists the rest"
+            "{damaged} replicas are damaged and {unchecked} were not checked; the cluster repairs \
+             what it can, and `mooseng file at-risk` lists the rest"
         ))),
     }
 }
@@ -72,7 +74,7 @@ pub(super) async fn at_risk(common: &Common, without: &[String]) -> Result<(), F
     let lost = files.unreadable.len();
     let bare = files.no_redundancy.len();
     let verb = if gone.is_empty() { "are" } else { "would be" };
-    let more = if files.complete { "" } else { "; the list is not complete, so there may be more" };
+    let more = if files.complete { "" } else { "; the list is incomplete, so there may be more" };
     say!("{lost} files {verb} unreadable, and {bare} more {verb} without redundancy{more}");
     Ok(())
 }

@@ -12,18 +12,17 @@ use std::path::PathBuf;
 
 #[derive(Args)]
 pub(super) struct InitArgs {
-    /// The data directory: empty, or created if it is missing
+    /// Data directory, which must be empty; it is created if it does not exist
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Id of the new cluster, 32 hexadecimal digits [default: a random one]
+    /// ID of the new cluster, as 32 hexadecimal digits [default: random]
     #[arg(long, value_name = "ID")]
     cluster: Option<String>,
-    /// How files without a storage class are stored: 1+1 is two copies, 4+2 is four data and two
-    /// parity shards
+    /// Layout for files without a storage class: 1+1 is 2 replicas, 4+2 is 4 data and 2 parity
+    /// shards
     #[arg(long, value_name = "K+M", default_value = "1+1")]
     layout: String,
-    /// Make a cluster that talks in clear and answers every process, as programs of version 0.1.0
-    /// need it
+    /// Create a cluster without TLS or authentication, for compatibility with version 0.1.0
     #[arg(long)]
     without_identity: bool,
 }
@@ -57,15 +56,15 @@ pub(super) fn run(common: &Common, args: &InitArgs) -> Result<(), Fail> {
         out::json(&NewCluster { cluster: cluster.to_string(), data, credential });
     } else {
         say!("cluster {cluster}");
-        say!("start its first master: mooseng-master --data {}", dir.display());
+        say!("start the first master: mooseng-master --data {}", dir.display());
         say!("  or with the package: systemctl enable --now mooseng-master");
         if !args.without_identity {
-            say!("then each of these prints the one command for another machine:");
+            say!("then use these to print the command to run on each new machine:");
             say!("  mooseng token master");
             say!("  mooseng token chunkserver");
             say!("  mooseng export create all --volume / --root");
         }
-        credential.inspect(|path| say!("the administrator's credential is {path}"));
+        credential.inspect(|path| say!("the administrator credential is {path}"));
     }
     Ok(())
 }

@@ -28,7 +28,7 @@ pub(super) fn write(path: &Path, key: &Key) -> Result<(), Fail> {
     };
     write().map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => {
-            Fail::at(path, "the file exists, and is not replaced: choose another name")
+            Fail::at(path, "the file already exists: choose a different name")
         }
         _ => Fail::at(path, format!("{error}; check the path and its permissions")),
     })
@@ -37,7 +37,8 @@ pub(super) fn write(path: &Path, key: &Key) -> Result<(), Fail> {
 /// What the user must know of a new key.
 pub(super) fn reminder(path: &Path) -> String {
     format!(
-        "{} has a new key; keep a copy away from the cluster, because nothing that it encrypts can be read without it",
+        "wrote a new encryption key to {}; keep a copy outside the cluster, because backups \
+         encrypted with it cannot be read without it",
         path.display()
     )
 }
@@ -46,7 +47,7 @@ pub(super) fn reminder(path: &Path) -> String {
 pub(crate) fn read(path: &Path) -> Result<Key, Fail> {
     let bad = |why: &dyn std::fmt::Display| {
         Fail::usage(format!(
-            "{}: {why}; name a file that `mooseng key` has written",
+            "{}: {why}; specify a key file created by `mooseng key`",
             path.display()
         ))
     };
@@ -56,5 +57,5 @@ pub(crate) fn read(path: &Path) -> Result<Key, Fail> {
     read.map_err(|error| bad(&error))?;
     // Windows may save text as UTF-16, in which each character of a key has a zero byte beside it.
     bytes.retain(|byte| (1..128).contains(byte));
-    Key::parse(&String::from_utf8_lossy(&bytes)).ok_or_else(|| bad(&"this is no key"))
+    Key::parse(&String::from_utf8_lossy(&bytes)).ok_or_else(|| bad(&"not an encryption key"))
 }

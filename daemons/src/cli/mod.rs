@@ -39,7 +39,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 #[derive(Parser)]
-#[command(name = "mooseng", version, about = "A POSIX filesystem over many machines")]
+#[command(name = "mooseng", version, about = "A distributed POSIX filesystem")]
 pub(crate) struct Cli {
     #[command(flatten)]
     common: Common,
@@ -50,19 +50,19 @@ pub(crate) struct Cli {
 /// Flags of every command.
 #[derive(Args, Clone)]
 pub(crate) struct Common {
-    /// Masters of the cluster, HOST or HOST:PORT; each has its gRPC service at the next port
+    /// Addresses of the masters, as HOST or HOST:PORT; each master serves gRPC on PORT+1
     #[arg(long, global = true, value_delimiter = ',', value_name = "ADDR")]
     masters: Vec<String>,
-    /// gRPC services to ask instead of those of --masters
+    /// gRPC endpoints to use instead of the ones derived from --masters
     #[arg(long, global = true, value_delimiter = ',', value_name = "ADDR")]
     grpc: Vec<String>,
     /// Configuration file
     #[arg(long, global = true, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// An administrator's credential [default: the one that this user has for the cluster]
+    /// Administrator credential [default: the current user's credential for the cluster]
     #[arg(long, global = true, value_name = "FILE")]
     credential: Option<PathBuf>,
-    /// Fail if the masters do not know this user, and do not wait for `mooseng admit`
+    /// Fail if this user has not been admitted, instead of waiting for `mooseng admit`
     #[arg(long, global = true)]
     no_wait: bool,
     /// Print JSON
@@ -92,33 +92,44 @@ impl Common {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Set this machine up, with the package and systemd: create a cluster, or join one as a master,
-    /// chunkserver or mount
-    Setup(crate::setup::Args),
-    /// Print the `mooseng setup` command with which another machine joins
-    Invite(ca::InviteArgs),
-    /// Make the data directory of the first master of a new cluster
-    Init(init::InitArgs),
-    /// Run a whole cluster and a mount in one process, for trying and developing
-    Dev(dev::DevArgs),
-    /// Show each problem with its remedy, the masters, the chunkservers and the state of the data
-    Status,
-    /// Show only the problems; the exit code is 0 if there are none, 2 if one is critical or no
-    /// master answers, otherwise 1
-    Health,
-    /// Write a support bundle: this machine's versions, configuration and recent logs, and the cluster's
-    /// status and events
+    /// Set up this machine to create or join a cluster
     ///
-    /// The bundle is one text file. It has no keys, tokens or file contents, but it has host names, and the
-    /// logs may name files. The command also works while the masters are down.
+    /// The machine can join as a master, a chunkserver or a client. Requires the MooseNG package
+    /// and systemd.
+    Setup(crate::setup::Args),
+    /// Print the `mooseng setup` command that joins another machine
+    Invite(ca::InviteArgs),
+    /// Initialise the data directory of a new cluster's first master
+    Init(init::InitArgs),
+    /// Run a local cluster for testing and development
+    ///
+    /// The whole cluster and a mount run in a single process.
+    Dev(dev::DevArgs),
+    /// Show cluster health, masters, chunkservers and data redundancy
+    ///
+    /// Each problem is listed with a suggested fix.
+    Status,
+    /// Check cluster health and list any problems
+    ///
+    /// The exit code is 0 if there are no problems, 2 if a problem is critical or no master
+    /// responds, and 1 otherwise.
+    Health,
+    /// Collect diagnostics into a support bundle
+    ///
+    /// The bundle is a single text file with this machine's software versions, configuration and
+    /// recent logs, and the cluster's status and events. It contains no keys, join tokens or file
+    /// contents, but it does contain host names, and the logs may mention file names. This command
+    /// also works while the masters are down.
     Support {
-        /// The file to create [default: mooseng-support-HOST-TIME.txt]
+        /// Output file [default: mooseng-support-HOST-TIME.txt]
         file: Option<PathBuf>,
     },
-    /// Show what has happened: problems that began and ended, new leaders, and the commands of
-    /// administrators
+    /// Show the cluster's event log
+    ///
+    /// The log records when problems were raised and resolved, leader changes, and administrative
+    /// commands.
     Events {
-        /// Only so many of the latest [default: all 4,096 that the masters keep]
+        /// Show only the last COUNT events [default: all; the masters keep 4,096]
         #[arg(long, short = 'n', value_name = "COUNT")]
         last: Option<usize>,
     },
@@ -128,175 +139,214 @@ enum Command {
         #[arg(long)]
         port: Option<u16>,
     },
-    /// Show the mounts with their load, or evict one
+    /// List connected clients and their load, or evict a client
     Mounts(mounts::MountsArgs),
-    /// Show the busiest mounts, users, jobs or volumes; on a terminal again and again
+    /// Show the busiest clients, users, jobs or volumes
+    ///
+    /// On a terminal, the display refreshes every second.
     Top {
-        /// What each line is about
+        /// How to group the load
         #[arg(long, value_enum, default_value = "mount", ignore_case = true)]
         by: top::By,
     },
-    /// Print each change below a directory, from any machine; with --json one object in each line
+    /// Stream changes under a directory
+    ///
+    /// Changes made by any client are included. With --json, each change is printed as one JSON
+    /// object per line.
     Watch(changes::WatchArgs),
-    /// Show or switch the feed of a volume, from which `watch` gets the changes
+    /// Show, enable or disable a volume's change feed
+    ///
+    /// `mooseng watch` reads changes from this feed.
     Feed(changes::FeedArgs),
-    /// Show what was removed from a directory, by whom and on which machine
+    /// List the files deleted from a directory
+    ///
+    /// Each entry shows when it was deleted, by which user and on which host.
     Trash {
         /// A directory on a mount
         #[arg(default_value = ".")]
         dir: PathBuf,
     },
-    /// Show which programs have locked a file, and which wait
+    /// List the processes that hold or are waiting for locks on a file
     Locks {
-        /// Path of a file on a mount; with --masters or --grpc, also its path from the root of the
-        /// cluster's filesystem
+        /// File on a mount; with --masters or --grpc, you can also give its path from the cluster's
+        /// root directory
         path: PathBuf,
     },
-    /// Show the counters of one mount of this machine
+    /// Show the performance counters of a local mount
     Stats {
-        /// The mount, or any path in it
+        /// Mount point, or any path under it
         dir: PathBuf,
     },
-    /// Show, add and remove masters
+    /// List, add and remove masters
     #[command(subcommand)]
     Master(admin::MasterCommand),
-    /// Show, maintain, drain and remove chunkservers and their disks
+    /// Manage chunkservers and their disks
     #[command(subcommand)]
     Chunkserver(admin::ChunkserverCommand),
-    /// Show, create and choose storage classes, which say how files are stored: copies or erasure
-    /// code
+    /// Manage storage classes
+    ///
+    /// A storage class defines how files are stored: with replication or with erasure coding.
     #[command(subcommand)]
     Class(class::ClassCommand),
-    /// Show where files are stored, and which are at risk
+    /// Locate and verify file data, and list files at risk
     #[command(subcommand)]
     File(FileCommand),
-    /// Take, show, lock, delete and schedule snapshots
+    /// Create, list, lock, delete and schedule snapshots
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
-    /// Bring removed files back from the trash, or give a path the content that it had at a
-    /// snapshot
+    /// Restore files from the trash or from a snapshot
+    ///
+    /// By default, deleted files are restored from the trash. With --to, each path is rolled back
+    /// to its contents in a snapshot.
     Undo(trees::UndoArgs),
-    /// Show or set what a volume keeps without being asked: the trash, and snapshots of each minute
+    /// Show or configure a volume's trash and automatic snapshots
     History(snapshot::HistoryArgs),
-    /// Show or set how much a volume may hold, and how much load it may cause
+    /// Show or set a volume's quotas and rate limits
     Quota(usage::QuotaArgs),
-    /// Read files into the cache that their mount has on a local disk
+    /// Prefetch files into a mount's local disk cache
     Warm {
-        /// Directories or files; symbolic links below them are not followed
+        /// Files or directories to prefetch; symbolic links inside directories are not followed
         #[arg(required = true)]
         paths: Vec<PathBuf>,
     },
-    /// Show at once how much lies below directories on a mount
+    /// Show the disk usage of directories on a mount, instantly
     Du {
-        /// Directories or files; symbolic links are not followed
+        /// Files or directories to measure; symbolic links are not followed
         #[arg(default_value = ".")]
         paths: Vec<PathBuf>,
     },
-    /// List what was added (+), removed (-) or changed (M) since a snapshot
+    /// List the changes since a snapshot
+    ///
+    /// Each path is marked as added (+), removed (-) or modified (M).
     Diff {
         /// A file or directory on a mount
         path: PathBuf,
-        /// Name of the snapshot, or a time as for `undo --to`
+        /// Snapshot to compare from: its name, or a time such as `yesterday 14:00`
         from: String,
-        /// A later snapshot or time [default: the present]
+        /// Later snapshot or time to compare to [default: the current state]
         to: Option<String>,
     },
-    /// Copy a file or a tree within one mount, with all attributes; the copies share the stored
-    /// bytes
+    /// Clone a file or directory tree without copying its data
+    ///
+    /// The clone keeps all attributes and shares its data with the source. Source and target must
+    /// be on the same mount.
     Clone {
-        /// A file or directory; a symbolic link is not followed
+        /// File or directory to clone; a symbolic link is not followed
         source: PathBuf,
-        /// The new name, which must not exist
+        /// Path of the clone, which must not exist
         target: PathBuf,
     },
-    /// Copy a tree of another filesystem in, with the classes, quotas and exports of MooseFS; a
-    /// repetition follows the changes
+    /// Import a directory tree from MooseFS or another filesystem
+    ///
+    /// Storage classes, quotas and exports can be imported from MooseFS too. Run the command again
+    /// to pick up later changes.
     Import(crate::import::Args),
-    /// Schedule off-site backups of a volume with systemd: sending, verification and pruning
+    /// Schedule off-site backups of a volume with systemd
+    ///
+    /// The systemd timers create, verify and prune the backups.
     #[command(subcommand)]
     Offsite(copies::offsite::Command),
-    /// Copy a snapshot of a volume into a directory or an S3 bucket, encrypted; a repetition sends only the
-    /// changes
+    /// Back up a volume to an off-site repository
+    ///
+    /// Takes a snapshot of the volume and stores it, encrypted, in a directory or an S3 bucket.
+    /// Later runs are incremental.
     Send(copies::send::Args),
-    /// Restore, list or verify the copies that `send` has made; this needs no cluster
+    /// Restore, list or verify off-site backups
+    ///
+    /// Reads the backups created by `mooseng send`. No running cluster is required.
     Receive(copies::receive::Args),
-    /// Thin out the copies that `send` has made, and free their space
+    /// Delete old off-site backups and free their space
     Prune(copies::prune::Args),
-    /// Write the masters' tables to a file: all names, attributes and keys, but not the bytes on
-    /// the chunkservers
+    /// Back up the cluster's metadata
+    ///
+    /// A metadata backup contains all directory entries, attributes and keys, but not the file data
+    /// stored on the chunkservers.
     Backup(backup::BackupArgs),
-    /// Make a master's data directory from a backup, after those of all masters are lost
+    /// Restore a master from a metadata backup
+    ///
+    /// Creates a new data directory for a master. Use this when the data directories of all masters
+    /// have been lost.
     Restore(restore::RestoreArgs),
-    /// Hold an upgrade of the masters so that it can be rolled back, or finalize it
+    /// Show, hold or finalize an upgrade of the masters
+    ///
+    /// An upgrade that is on hold can be rolled back.
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
-    /// Verify a backup, or the running cluster; the exit code is 1 if anything is damaged
+    /// Check a metadata backup or the running cluster for damage
+    ///
+    /// The exit code is 1 if any damage is found.
     Check {
-        /// A file that `mooseng backup` has written [default: the cluster]
+        /// Metadata backup written by `mooseng backup` [default: check the running cluster]
         file: Option<PathBuf>,
-        /// The file with the key of an encrypted backup
+        /// Encryption key file, if the backup is encrypted
         #[arg(long, value_name = "FILE", requires = "file")]
         key: Option<PathBuf>,
     },
-    /// Write a new key for `send` and `backup` into a file
+    /// Generate an encryption key for `send` and `backup`
     Key {
-        /// The file, which must not exist
+        /// Key file to create, which must not exist
         file: PathBuf,
     },
-    /// Set the speed at which stored bytes move, or are repaired
+    /// Set rate limits for data movement and repair
     #[command(subcommand)]
     Move(backup::MoveCommand),
-    /// Print the token for a master or chunkserver that you start by hand
+    /// Print a join token for a manually started master or chunkserver
     Token(ca::TokenArgs),
-    /// Let a process in that waits and has printed its code
+    /// Admit a waiting process by the code that it printed
     Admit(ca::AdmitArgs),
-    /// Give the cluster an identity, renew it, and show or revoke the keys that it knows
+    /// Manage the certificate authority (CA) and identity keys
     #[command(subcommand)]
     Ca(ca::CaCommand),
-    /// Show the regions, or give one up
+    /// List and configure regions, or declare a region lost
     #[command(subcommand)]
     Region(region::RegionCommand),
-    /// Create and show volumes: directories that can be exported by themselves
+    /// Manage volumes
+    ///
+    /// A volume is a directory that can be exported and mounted on its own.
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
-    /// Say which machines may mount which volume, and with which rights
+    /// Manage exports, which control access to volumes
+    ///
+    /// An export defines which clients may mount a volume, and with which permissions.
     #[command(subcommand)]
     Export(export::ExportCommand),
-    /// Serve the files of exports as the objects of S3, and manage the keys for that
+    /// Run an S3 gateway, and manage access keys and buckets
     #[command(subcommand)]
     S3(s3::S3Command),
-    /// Run a part of the driver that gives Kubernetes its volumes
+    /// Run a component of the Kubernetes CSI driver
     Csi(mooseng_csi::Args),
-    /// Measure how fast a directory is, on a mount or anywhere else
+    /// Benchmark a directory on MooseNG or any other filesystem
     Bench(mooseng_bench::BenchArgs),
-    /// Unmount a directory, also after its mount process was killed
+    /// Unmount a directory, even if its mount process was killed
     Umount(umount::UmountArgs),
-    /// Write the man pages and the completions for bash, zsh and fish
+    /// Generate man pages and completions for bash, zsh and fish
     Manual {
-        /// Directory that gets the folders `man` and `completions`
+        /// Output directory; `man` and `completions` are created inside it
         dir: PathBuf,
     },
 }
 
 #[derive(Subcommand)]
 enum FileCommand {
-    /// Show which chunks and chunkservers hold the bytes of a file
+    /// Show which chunks and chunkservers store a file's data
     Info {
-        /// Path of a file on a mount; with --masters or --grpc, also its path from the root of the
-        /// cluster's filesystem
+        /// File on a mount; with --masters or --grpc, you can also give its path from the cluster's
+        /// root directory
         path: PathBuf,
     },
-    /// Read and check all replicas of a file, or of the files below a directory; the exit code is 1
-    /// unless all are good
+    /// Verify all replicas of a file or directory tree
+    ///
+    /// Every replica is read and checked. The exit code is 1 if any replica is damaged or could not
+    /// be checked.
     Scrub {
-        /// A file or directory on a mount; with --masters or --grpc, also its path from the root of
-        /// the cluster's filesystem
+        /// File or directory on a mount; with --masters or --grpc, you can also give its path from
+        /// the cluster's root directory
         path: PathBuf,
     },
-    /// List the files that cannot be read now, and those that have no redundancy left
+    /// List files that are unreadable or have no redundancy left
     AtRisk {
-        /// As if these chunkservers were gone too: numbers such as s3, or labels such as rack=r1 or
-        /// region=eu
+        /// Simulate the loss of these chunkservers, given as IDs such as s3 or labels such as
+        /// rack=r1 or region=eu
         #[arg(long, value_delimiter = ',', value_name = "SERVER|LABEL")]
         without: Vec<String>,
     },

@@ -21,10 +21,12 @@ pub(super) struct MountsArgs {
 
 #[derive(Subcommand)]
 enum MountsCommand {
-    /// End the session of a mount: its locks end, and what it has not synced goes to a rescue
-    /// directory; a mount that runs opens a new one
+    /// Evict a client by closing its session
+    ///
+    /// The client's locks are released, and its unsynced data goes to a rescue directory. A client
+    /// that is still running opens a new session.
     Evict {
-        /// Number of the mount, as `mounts` shows it
+        /// Client ID, as shown by `mooseng mounts`
         mount: String,
     },
 }
@@ -33,7 +35,7 @@ pub(super) async fn mounts(common: &Common, args: MountsArgs) -> Result<(), Fail
     if let Some(MountsCommand::Evict { mount }) = args.command {
         let mount = admin::number(&mount, 'x')?;
         let evicted = common.connect()?.evict(mount).await?;
-        common.print(&evicted, &format!("the session of mount x{mount} has ended"));
+        common.print(&evicted, &format!("evicted client x{mount}"));
         return Ok(());
     }
     let mut mounts = common.connect()?.status_with_mounts().await?.mounts;
@@ -51,7 +53,7 @@ pub(super) fn table(mounts: &[Mount]) {
         let load = mount.per_second;
         let silent = match mount.silent_seconds {
             0 => String::new(),
-            seconds => format!(" (silent for {seconds} s)"),
+            seconds => format!(" (unreachable for {seconds} s)"),
         };
         // The driver for Kubernetes and the kubelet name export and directory by hashes.
         let [dir, export] = match &mount.staged {
@@ -73,12 +75,12 @@ pub(super) fn table(mounts: &[Mount]) {
         ]
     });
     let header = [
-        "MOUNT",
+        "CLIENT",
         "HOST:PID",
         "DIR",
         "EXPORT",
         "VERSION",
-        "CALLS/S",
+        "OPS/S",
         "READ/S",
         "WRITTEN/S",
         "OPEN",
@@ -103,10 +105,10 @@ pub(super) async fn locks(common: &Common, path: &Path) -> Result<(), Fail> {
                 lock.family.to_owned(),
                 if lock.exclusive { "exclusive" } else { "shared" }.to_owned(),
                 format!("{} to {last}", lock.start),
-                if lock.waits { "waits" } else { "has it" }.to_owned(),
+                if lock.waits { "waiting" } else { "held" }.to_owned(),
             ]
         });
-        out::table(&["MOUNT", "HOST:PID", "PROCESS", "CALL", "KIND", "BYTES", "STATE"], rows);
+        out::table(&["CLIENT", "HOST:PID", "PROCESS", "TYPE", "MODE", "RANGE", "STATE"], rows);
     }
     Ok(())
 }
@@ -118,7 +120,8 @@ fn counters(path: &Path) -> Result<Value, Fail> {
     std::thread::spawn(move || sender.send(mooseng_admin::stats_of_mount(&own)));
     answer.recv_timeout(ANSWERED_WITHIN).unwrap_or_else(|_| {
         Err(Fail::new(format!(
-            "{}: the mount does not answer; `mooseng health` shows whether it waits for the masters",
+            "{}: the mount is not responding; run `mooseng health` to see whether it is waiting \
+             for the masters",
             path.display()
         )))
     })
@@ -133,7 +136,7 @@ pub(super) fn stats(common: &Common, path: &Path) -> Result<(), Fail> {
     }
     std::thread::sleep(Duration::from_secs(1));
     let after = counters(path)?;
-    for (part, title) in [("client", "COUNTER"), ("requests", "REQUEST OF THE KERNEL")] {
+    for (part, title) in [("client", "COUNTER"), ("requests", "KERNEL REQUEST")] {
         let number = |all: &Value, name: &str| all[part][name].as_i64().unwrap_or(0);
         let row = |name: &String| {
             let old = number(&before, name);
@@ -168,19 +171,22 @@ pub(super) fn warm(common: &Common, paths: &[std::path::PathBuf]) -> Result<(), 
     if let Some(it) = all.iter().find(|it| it.bytes > it.cache_size) {
         let path = out::plain(&it.path);
         return Err(Fail::new(format!(
-            "{path} exceeds the cache, which keeps a part: raise cache_size"
+            "{path} is larger than the cache, so it is only partly cached: increase cache_size"
         )));
     }
     if let Some(it) = all.iter().find(|it| it.dropped > 0) {
         let path = out::plain(&it.path);
         let size = out::size(it.dropped);
         return Err(Fail::new(format!(
-            "the cache has not stored {size} of {path}: free space on its disk, or see the mount's log"
+            "could not cache {size} of {path}: free up space on the cache disk, or check the \
+             mount's log"
         )));
     }
     let unreadable: u64 = all.iter().map(|it| it.unreadable).sum();
     match all.iter().find_map(|it| it.first_error.as_deref()).map(out::plain) {
-        Some(first) => Err(Fail::new(format!("{first}; {unreadable} in all were not read"))),
+        Some(first) => {
+            Err(Fail::new(format!("{first}; {unreadable} entries in total could not be read")))
+        }
         None => Ok(()),
     }
 }

@@ -8,30 +8,34 @@ use mooseng_process::{out, say};
 
 #[derive(Subcommand)]
 pub(super) enum RegionCommand {
-    /// Show the masters and chunkservers of each region, its round trip from the leader, and what
-    /// it lacks
+    /// List regions with their masters and chunkservers
+    ///
+    /// Also shows each region's round-trip time from the leader and its replication lag.
     List,
-    /// Choose which regions lead if they can, the best first; without any, every master may lead
+    /// Set the preferred regions for the leader
+    ///
+    /// If you specify no regions, any master may become the leader.
     Order {
-        /// Regions with a master that votes
+        /// Regions in order of preference; each must have a voter
         #[arg(value_delimiter = ',', value_name = "REGION")]
         regions: Vec<String>,
     },
-    /// Limit how fast chunks are copied or rebuilt into a region from others
+    /// Limit replication and repair traffic into a region
     Limit {
-        /// The region
+        /// Name of the region
         region: String,
         /// Bytes per second, such as 25M or 500K; 0 or `none` for no limit
         rate: String,
     },
-    /// List the files that have lost bytes
+    /// List files that are unreadable because data is missing
     Unreadable,
-    /// Count the chunkservers of a silent region as dead, and list the files that cannot be read
-    /// until they return
+    /// Declare the chunkservers of an unreachable region dead
+    ///
+    /// Also lists the files that are unreadable until those chunkservers return.
     Lost {
-        /// The region
+        /// Name of the region
         region: String,
-        /// The new home of the classes that were at home there
+        /// New home region for the storage classes whose home was the lost region
         #[arg(long, value_name = "REGION")]
         home: Option<String>,
     },
@@ -47,7 +51,7 @@ pub(super) async fn run(common: &Common, command: RegionCommand) -> Result<(), F
         }
         RegionCommand::Lost { region, home } => {
             let files = common.connect()?.lose_region(&region, home).await?;
-            unreadable(common, &files, &format!("the chunkservers of {region} count as dead; "));
+            unreadable(common, &files, &format!("declared the chunkservers in {region} dead; "));
         }
     }
     Ok(())
@@ -85,7 +89,7 @@ async fn list(common: &Common) -> Result<(), Fail> {
         "SERVERS ALIVE",
         "ROUND TRIP",
         "LOG",
-        "COPIES BEHIND",
+        "REPLICATION LAG",
         "LIMIT",
     ];
     out::table(&header, rows);
@@ -99,9 +103,12 @@ async fn order(common: &Common, regions: Vec<String>) -> Result<(), Fail> {
     let chosen = common.connect()?.order_regions(regions).await?;
     let text = match chosen.order.first() {
         Some(first) => {
-            format!("a master of {first} leads once that region has been steady for a minute")
+            format!(
+                "a master in {first} will become the leader once that region has been stable for a \
+                 minute"
+            )
         }
-        None => "any master may lead".to_owned(),
+        None => "any master may become the leader".to_owned(),
     };
     common.print(&chosen, &text);
     Ok(())
@@ -110,8 +117,8 @@ async fn order(common: &Common, regions: Vec<String>) -> Result<(), Fail> {
 async fn limit(common: &Common, region: &str, rate: u64) -> Result<(), Fail> {
     let limit = common.connect()?.limit_region(region, rate).await?;
     let text = match rate {
-        0 => format!("copies into {region} have no limit"),
-        _ => format!("copies into {region} take at most {}/s", out::size(rate)),
+        0 => format!("replication into {region} is unlimited"),
+        _ => format!("replication into {region} is limited to {}/s", out::size(rate)),
     };
     common.print(&limit, &text);
     Ok(())
@@ -121,7 +128,7 @@ async fn limit(common: &Common, region: &str, rate: u64) -> Result<(), Fail> {
 fn parse_rate(text: &str) -> Result<u64, Fail> {
     let bad = || {
         Fail::usage(format!(
-            "`{text}` is no rate: name bytes per second, such as 25M, or 0 for no limit"
+            "`{text}` is not a valid rate: specify bytes per second, such as 25M, or 0 for no limit"
         ))
     };
     let word = text.trim().to_lowercase();
@@ -138,7 +145,7 @@ fn unreadable(common: &Common, files: &Unreadable, before: &str) {
     }
     let paths = &files.unreadable;
     paths.iter().for_each(|path| say!("{}", path.replace(char::is_control, "?")));
-    let more = if files.complete { "" } else { ", and perhaps more" };
+    let more = if files.complete { "" } else { ", and there may be more" };
     eprintln!("{before}{} files cannot be read{more}", paths.len());
 }
 

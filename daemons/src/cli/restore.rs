@@ -20,23 +20,24 @@ use std::sync::Arc;
 #[derive(Args)]
 #[command(subcommand_negates_reqs = true)]
 pub(super) struct RestoreArgs {
-    /// A file that `mooseng backup` has written, also as s3://BUCKET/PREFIX/NAME
+    /// Metadata backup written by `mooseng backup`: a local file or s3://BUCKET/PREFIX/NAME
     #[arg(required = true)]
     file: Option<PathBuf>,
-    /// FILE is a directory or s3://BUCKET/PREFIX: restore the newest backup there
+    /// Treat FILE as a directory or s3://BUCKET/PREFIX, and restore the newest backup in it
     #[arg(long)]
     newest: bool,
-    /// The new master's data directory: empty, or created if it is missing
+    /// Data directory for the new master, which must be empty; it is created if it does not exist
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// The epoch to begin, if the cluster was restored or went on alone since the backup [default:
-    /// the next one]
+    /// Epoch to start; needed if the cluster was restored or quorum was forced after the backup was
+    /// taken [default: the backup's epoch plus 1]
     #[arg(long, value_name = "NUMBER")]
     epoch: Option<u64>,
-    /// Keys that were revoked since the backup, as `mooseng ca list` shows them
+    /// Identity keys to revoke again because they were revoked after the backup was taken, as shown
+    /// by `mooseng ca list`
     #[arg(long, value_delimiter = ',', value_name = "KEY")]
     revoke: Vec<String>,
-    /// The file with the key of an encrypted backup
+    /// Encryption key file, if the backup is encrypted
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
     #[command(subcommand)]
@@ -45,13 +46,15 @@ pub(super) struct RestoreArgs {
 
 #[derive(Subcommand)]
 enum RestoreCommand {
-    /// List the damaged files; then delete the bytes that the backup does not know, and allow
-    /// writes
+    /// Finish a restore and allow writes again
+    ///
+    /// Lists the damaged files, then deletes all data on the chunkservers that the metadata backup
+    /// does not refer to.
     Finish {
-        /// Chunkservers that are gone, such as s3
+        /// Chunkservers that are permanently lost, such as s3
         #[arg(long, value_delimiter = ',', value_name = "SERVER")]
         lost: Vec<String>,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
@@ -61,7 +64,7 @@ pub(super) async fn run(common: &Common, args: RestoreArgs) -> Result<(), Fail> 
     match (&args.command, &args.file) {
         (Some(RestoreCommand::Finish { lost, yes }), None) => finish(common, lost, *yes).await,
         (None, Some(file)) => restore(common, file, &args).await,
-        _ => Err(Fail::usage("`mooseng restore finish` takes no file")),
+        _ => Err(Fail::usage("`mooseng restore finish` does not take a file")),
     }
 }
 
@@ -137,7 +140,8 @@ impl VettedBackup {
         if (1..mooseng_core::limits::RULES).contains(&head.rules) && !head.holds_upgrade {
             // Version 0.5.0 does not record a hold, even if one was in force.
             eprintln!(
-                "mooseng: the backup is of an older version, and the master's first start makes the upgrade final; to keep a way back, first create the empty file {}",
+                "mooseng: the backup is from an older version, and starting the master will \
+                 finalize the upgrade; to be able to roll back, first create the empty file {}",
                 dir.join("hold-upgrade").display()
             );
         }
@@ -146,7 +150,9 @@ impl VettedBackup {
 }
 
 /// What a restore means for S3.
-pub(crate) const S3_WARNING: &str = "S3 keys, public access and lifecycle rules are as in the backup; before you start a gateway, check `mooseng s3 key list` and `mooseng s3 buckets`";
+pub(crate) const S3_WARNING: &str = "S3 access keys, public access and lifecycle rules revert to \
+    their state in the backup; before you start an S3 gateway, check `mooseng s3 key list` and \
+    `mooseng s3 buckets`";
 
 async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(), Fail> {
     let config = common.load()?;
@@ -178,28 +184,31 @@ async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(),
     say!("{dir} holds {}", vetted.describe());
     if !keys.is_empty() {
         say!(
-            "these keys are admitted again; `mooseng ca revoke` takes back those that were revoked since:"
+            "these identity keys are valid again; run `mooseng ca revoke` on any that were revoked \
+             after the backup:"
         );
         let row = |key: Key| vec![key.key, key.role.to_owned(), key.name, key.from];
         out::table(&["KEY", "ROLE", "NAME", "FROM"], keys.into_iter().map(row));
     }
     say!("{S3_WARNING}");
-    say!("1. start its master: mooseng-master --data {dir}");
+    say!("1. start the master: mooseng-master --data {dir}");
     if is_packaged {
         say!("   with systemd, `mooseng setup` starts it and enables it at boot");
     }
     say!(
-        "2. start all chunkservers and mounts anew; if the master has a new address, give it with --masters"
+        "2. restart all chunkservers and clients; if the master has a new address, specify it with \
+         --masters"
     );
     if let Some(key) = done.survivor {
-        say!("   each needs this once: MOOSENG_CLUSTER__SURVIVOR={key}");
+        say!("   each needs this setting once: MOOSENG_CLUSTER__SURVIVOR={key}");
         say!(
-            "   a mount that still runs rescues its unsaved files if you set `survivor` in its configuration and send it SIGHUP"
+            "   to rescue the unsynced files of a mount that is still running, set `survivor` in \
+             its configuration and send it SIGHUP"
         );
     }
-    say!("3. look at the files, and run: mooseng restore finish");
+    say!("3. check the files, then run: mooseng restore finish");
     say!(
-        "until then no byte is deleted; to restore another backup instead, add --epoch {}",
+        "no data is deleted until then; to restore a different backup instead, add --epoch {}",
         done.epoch + 1
     );
     Ok(())
@@ -220,22 +229,25 @@ async fn finish(common: &Common, lost: &[String], yes: bool) -> Result<(), Fail>
     } else {
         files.unreadable.iter().for_each(|path| say!("{}", out::path(path)));
         let more = if files.complete { "" } else { ", and there may be more" };
-        say!("{} files have lost bytes and give EIO{more}", files.unreadable.len());
+        say!("{} files are missing data and return EIO{more}", files.unreadable.len());
         say!(
-            "{} on the chunkservers are newer than the backup, and go when the restore is finished",
+            "{} on the chunkservers is newer than the backup and will be deleted when the restore \
+             is finished",
             out::size(unknown)
         );
     }
     if !yes {
         if common.json || !is_confirmed() {
             return Err(Fail::new(
-                "the restore is not finished, and nothing is deleted: add --yes to finish it",
+                "the restore is not finished, and nothing was deleted: add --yes to finish it",
             ));
         }
         masters.finish_restore(&lost, true).await?;
     }
     if !common.json {
-        say!("the restore is finished, and mounts can write; add masters, and make a new backup");
+        say!(
+            "the restore is finished and clients can write; now add masters and take a new backup"
+        );
     }
     Ok(())
 }

@@ -11,39 +11,48 @@ use std::path::PathBuf;
 
 #[derive(Subcommand)]
 pub(super) enum S3Command {
-    /// Run a gateway: each directory in the root of an export is a bucket, and each file an object
+    /// Run an S3 gateway
+    ///
+    /// Each top-level directory of an export is served as a bucket, and each file as an object.
     Serve(mooseng_s3::ServeArgs),
-    /// Make, show and revoke the keys with which clients sign their requests
+    /// Create, list and revoke S3 access keys
     #[command(subcommand)]
     Key(KeyCommand),
-    /// Show which buckets and objects are public; this lists every object
+    /// List buckets and show what is publicly accessible
+    ///
+    /// This scans every object.
     Buckets {
-        /// The credential file of each export to search
+        /// Credential file of each export to scan
         #[arg(required = true, value_name = "FILE")]
         exports: Vec<PathBuf>,
-        /// Show only the buckets in which something is public
+        /// Show only buckets with public content
         #[arg(long)]
         public: bool,
     },
-    /// Give up the public URLs of a bucket's name, so that another volume can publish under it
+    /// Release a bucket name's public URLs
+    ///
+    /// Another volume can then publish a bucket with that name.
     Release {
-        /// The credential file of an export of the volume that owns the URLs
+        /// Credential file for an export of the volume that owns the URLs
         #[arg(value_name = "FILE")]
         export: PathBuf,
-        /// Name of the bucket, which need not exist any more
+        /// Name of the bucket, even if it no longer exists
         bucket: String,
     },
 }
 
 #[derive(Subcommand)]
 pub(super) enum KeyCommand {
-    /// Make a key with the rights of an export or a part of them, and print it this once
+    /// Create an access key for an export
+    ///
+    /// The access key has the export's permissions, or a subset of them. The secret key is shown
+    /// only once.
     Create(CreateArgs),
-    /// Show all keys, without their secrets
+    /// List access keys, without their secret keys
     List,
-    /// End a key, and the URLs that it has signed
+    /// Revoke an access key and the presigned URLs that use it
     Revoke {
-        /// Id of the key
+        /// Access key ID
         id: String,
     },
 }
@@ -52,16 +61,16 @@ pub(super) enum KeyCommand {
 pub(super) struct CreateArgs {
     /// Name of the export
     export: String,
-    /// Limit the key to the objects of one bucket, or with BUCKET/DIR to those below a directory
+    /// Restrict the access key to one bucket, or with BUCKET/DIR to the objects under one directory
     #[arg(long, value_name = "BUCKET[/DIR]")]
     bucket: Option<String>,
-    /// The key may only read and list
+    /// Allow only reading and listing
     #[arg(long, alias = "read-only")]
     ro: bool,
-    /// The id of the key, for example the one that it had in another store [default: a random one]
+    /// Access key ID, for example to reuse one from another object store [default: random]
     #[arg(long)]
     id: Option<String>,
-    /// The secret of the key; - reads it from the standard input [default: a random one]
+    /// Secret key; - reads it from standard input [default: random]
     #[arg(long, allow_hyphen_values = true)]
     secret: Option<String>,
 }
@@ -77,7 +86,8 @@ fn place(typed: &str) -> Result<(String, String), Fail> {
     let is_odd = |name: &str| ["/", "./", "../"].contains(&name) || name.contains('*');
     if !mooseng_objects::is_bucket_name(bucket) || prefix.split_inclusive('/').any(is_odd) {
         return Err(Fail::usage(format!(
-            "--bucket {typed:?}: name a bucket such as photos, or a directory in it such as photos/ann"
+            "--bucket {typed:?}: specify a bucket such as photos, or a directory in it such as \
+             photos/ann"
         )));
     }
     Ok((bucket.to_owned(), prefix))
@@ -90,7 +100,7 @@ impl CreateArgs {
         if secret.as_deref() == Some("-") {
             let mut line = String::new();
             std::io::stdin().lock().take(1024).read_line(&mut line).map_err(|why| {
-                Fail::usage(format!("--secret -: cannot read the standard input: {why}"))
+                Fail::usage(format!("--secret -: cannot read standard input: {why}"))
             })?;
             secret = Some(line.trim_end_matches(['\r', '\n']).to_owned());
         }
@@ -177,7 +187,11 @@ async fn key(common: &Common, command: KeyCommand) -> Result<(), Fail> {
         KeyCommand::Create(args) => {
             let key = masters.create_access_key(&args.export, args.wish()?).await?;
             let mut text =
-                format!("# The key has the rights of user {} in export {}", key.user, key.export);
+                format!(
+                    "# This access key has the permissions of user {} in export {}",
+                    key.user,
+                    key.export
+                );
             if key.limit != Limit::default() {
                 text += &format!(", and may only {}", rights(&key.limit));
             }
@@ -192,10 +206,12 @@ async fn key(common: &Common, command: KeyCommand) -> Result<(), Fail> {
                 .await?
                 .into_iter()
                 .map(|it| vec![it.access_key_id, it.export, it.created, rights(&it.limit)]);
-            out::table(&["KEY", "EXPORT", "CREATED", "RIGHTS"], rows);
+            out::table(&["ACCESS KEY", "EXPORT", "CREATED", "PERMISSIONS"], rows);
         }
         KeyCommand::Revoke { id } => {
-            common.print(&masters.revoke_access_key(&id).await?, &format!("key {id} is revoked"))
+            common.print(&masters.revoke_access_key(&id).await?, &format!(
+                "revoked access key {id}"
+            ))
         }
     }
     Ok(())

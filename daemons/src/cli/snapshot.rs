@@ -11,52 +11,62 @@ use time::UtcDateTime;
 
 #[derive(Subcommand)]
 pub(super) enum SnapshotCommand {
-    /// Take a snapshot of a volume and those inside it; each directory shows it in `.snapshots`
+    /// Create a snapshot of a volume and its nested volumes
+    ///
+    /// The snapshot appears under `.snapshots` in every directory.
     Create {
-        /// Any path in the volume, on a mount or from the root of the cluster's filesystem
+        /// Any path in the volume, on a mount or from the cluster's root directory
         dir: PathBuf,
-        /// Its name [default: the present time]
+        /// Name of the snapshot [default: the current time]
         name: Option<String>,
     },
-    /// Show the snapshots of a volume, and its schedule
+    /// List a volume's snapshots and show its schedule
     List {
         /// Any path in the volume
         dir: PathBuf,
     },
-    /// Delete a snapshot; its space is freed in the background
+    /// Delete a snapshot
+    ///
+    /// Its space is freed in the background.
     Delete {
         /// Any path in the volume
         dir: PathBuf,
         /// Name of the snapshot
         name: String,
     },
-    /// Lock a snapshot, so that not even an administrator can delete it or its volume; a lock can
-    /// only be extended
+    /// Lock a snapshot against deletion
+    ///
+    /// Until the lock expires, not even an administrator can delete the snapshot or its volume. A
+    /// lock can be extended, but not shortened or removed.
     Lock {
         /// Any path in the volume
         dir: PathBuf,
         /// Name of the snapshot
         name: String,
-        /// How long the lock lasts, such as 30d, or its end, such as 2027-03-01
+        /// Duration of the lock, such as 30d, or its expiry date, such as 2027-03-01
         #[arg(long = "for", visible_alias = "until", value_name = "TIME|DATE")]
         time: String,
     },
-    /// Have snapshots taken regularly, and keep the newest of them; this replaces the volume's
-    /// schedule
+    /// Set a volume's snapshot schedule and retention
+    ///
+    /// Snapshots are taken at each interval, and the newest ones are kept. This replaces the
+    /// volume's current schedule.
     #[command(group = clap::ArgGroup::new("periods").required(true).multiple(true).args(["hourly", "daily", "weekly", "monthly"]))]
     Schedule {
         /// Any path in the volume
         dir: PathBuf,
-        /// Keep so many hourly snapshots; with 0 none is taken or deleted
+        /// Number of hourly snapshots to keep; with 0, none are taken or deleted
         #[arg(long, default_value_t = 0, value_name = "COUNT", value_parser = count())]
         hourly: u32,
-        /// The same for days, which begin at midnight in UTC
+        /// Number of daily snapshots to keep (days start at midnight UTC); with 0, none are taken
+        /// or deleted
         #[arg(long, default_value_t = 0, value_name = "COUNT", value_parser = count())]
         daily: u32,
-        /// The same for weeks, which begin on Monday
+        /// Number of weekly snapshots to keep (weeks start on Monday); with 0, none are taken or
+        /// deleted
         #[arg(long, default_value_t = 0, value_name = "COUNT", value_parser = count())]
         weekly: u32,
-        /// The same for months
+        /// Number of monthly snapshots to keep; with 0, none are taken or deleted
         #[arg(long, default_value_t = 0, value_name = "COUNT", value_parser = count())]
         monthly: u32,
     },
@@ -81,7 +91,7 @@ pub(super) async fn run(common: &Common, command: SnapshotCommand) -> Result<(),
         SnapshotCommand::List { dir } => (dir, None),
         SnapshotCommand::Delete { dir, name } => (dir, Some(Kind::Delete(name.into()))),
         SnapshotCommand::Lock { dir, name, time } => {
-            let why = "is no time in the future: name one such as 30d or 2027-03-01";
+            let why = "is not a time in the future: use a value such as 30d or 2027-03-01";
             let for_ms = mooseng_process::units::ms_until(&time);
             let for_ms = for_ms.ok_or_else(|| Fail::usage(format!("`{time}` {why}")))?;
             (dir, Some(Kind::Lock(pb::SnapshotLock { name: name.into(), for_ms })))
@@ -96,10 +106,10 @@ pub(super) async fn run(common: &Common, command: SnapshotCommand) -> Result<(),
     match &kind {
         _ if common.json => out::json(&found),
         Some(Kind::Take(new)) => {
-            say!("volume {volume} has the snapshot {}", out::plain(&text(&new.name)))
+            say!("created snapshot {} of volume {volume}", out::plain(&text(&new.name)))
         }
         Some(Kind::Delete(name)) => {
-            say!("snapshot {} of volume {volume} is deleted", out::plain(&text(name)))
+            say!("deleted snapshot {} of volume {volume}", out::plain(&text(name)))
         }
         Some(Kind::Lock(lock)) => {
             let until = found.snapshots.first().map(locked_until).unwrap_or_default();
@@ -115,13 +125,14 @@ pub(super) async fn run(common: &Common, command: SnapshotCommand) -> Result<(),
 
 #[derive(Clone, Copy, clap::ValueEnum)]
 enum Kept {
-    /// The trash, and a snapshot of each minute that thins out over a day
+    /// Keep deleted files in the trash, and take a snapshot every minute; these snapshots are
+    /// pruned gradually over a day
     All,
-    /// The trash
+    /// Keep deleted files in the trash, but take no automatic snapshots
     Removals,
-    /// Nothing
+    /// Disable the trash and automatic snapshots
     Off,
-    /// What the volume around it keeps
+    /// Use the parent volume's setting
     Inherit,
 }
 
@@ -129,10 +140,10 @@ enum Kept {
 pub(super) struct HistoryArgs {
     /// Any path in the volume
     dir: PathBuf,
-    /// What the volume keeps from now on
-    #[arg(ignore_case = true)]
+    /// History to keep for the volume; omit this to show the current setting
+    #[arg(ignore_case = true, value_name = "MODE")]
     kept: Option<Kept>,
-    /// Give up all that the trash of the cluster has now; the path must be /
+    /// Permanently delete everything in the cluster's trash; the path must be /
     #[arg(long, conflicts_with = "kept")]
     empty_trash: bool,
 }
@@ -149,11 +160,11 @@ pub(super) async fn history(common: &Common, args: HistoryArgs) -> Result<(), Fa
         .or(args.empty_trash.then_some(Kind::EmptyTrash(true)));
     let found = common.locator().resolve_volume(&args.dir)?.snapshots(kind).await?;
     let kept = match found.history {
-        "all" => "keeps removed files in the trash, and a snapshot of each minute",
-        "removals" => "keeps removed files in the trash",
+        "all" => "keeps deleted files in the trash and takes a snapshot every minute",
+        "removals" => "keeps deleted files in the trash",
         _ => "has no trash",
     };
-    let state = if args.empty_trash { "is being emptied of" } else { "holds" };
+    let state = if args.empty_trash { "is being emptied, freeing" } else { "holds" };
     let text = format!(
         "volume {} {kept}\nthe cluster's trash {state} {}",
         out::plain(&found.volume),
@@ -203,15 +214,16 @@ fn list(found: &Snapshots) {
     });
     let has_lock = found.snapshots.iter().any(|one| one.locked_until_ns.is_some());
     let lock = if has_lock { "LOCKED UNTIL" } else { "" };
-    out::table(&["NAME", "TIME (UTC)", "TAKEN BY", "DELETING FREES", lock], rows);
+    out::table(&["NAME", "TIME (UTC)", "TAKEN BY", "RECLAIMABLE", lock], rows);
     say!("volume {} {}", found.volume, keeps(&found.schedule));
     say!(
-        "all snapshots of the cluster keep at most {} that files no longer have",
+        "across the cluster, snapshots retain at most {} of deleted or overwritten data",
         out::size(found.past_bytes)
     );
     if found.trash_bytes > 0 && !found.snapshots.is_empty() {
         say!(
-            "the trash keeps {} more; what a snapshot has of these is freed only by deleting that and by `mooseng history / --empty-trash`",
+            "the trash holds another {}; to free data that is also in a snapshot, delete the \
+             snapshot and run `mooseng history / --empty-trash`",
             out::size(found.trash_bytes)
         );
     }

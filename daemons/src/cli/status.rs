@@ -35,7 +35,7 @@ fn of_mounts(seen: &Mounts) {
 
 fn of_cluster(status: &Status) {
     verdict(status.verdict, &status.problems);
-    status.in_clear.iter().for_each(|process| say!("  in clear: {process}"));
+    status.in_clear.iter().for_each(|process| say!("  unencrypted: {process}"));
     let Status { cluster, leader, term, applied_index, .. } = status;
     let leader = if *leader == 0 { "no leader".to_owned() } else { format!("leader m{leader}") };
     say!("\ncluster {cluster}  {leader}  term {term}  applied #{applied_index}");
@@ -50,29 +50,29 @@ fn of_cluster(status: &Status) {
         out::size(status.bytes),
     );
     if status.counted_seconds > 0 {
-        say!("the chunks were counted {} s ago", status.counted_seconds);
+        say!("chunk counts were updated {} s ago", status.counted_seconds);
     }
     for (region, copies) in status.copies_behind.iter().filter(|(_, copies)| copies.bytes > 0) {
-        say!("the copies in {} are behind by {}", plain(region), behind(copies));
+        say!("replication lag in {}: {}", plain(region), behind(copies));
     }
     if let Some(it) = status.history.as_ref().filter(|it| it.trash_bytes + it.snapshots > 0) {
         let [trash, past] = [it.trash_bytes, it.snapshot_bytes].map(out::size);
-        say!("{trash} in the trash  {} snapshots keep at most {past} more", it.snapshots);
+        say!("{trash} in the trash  {} snapshots retain at most {past} more", it.snapshots);
     }
     status.upkeep.iter().for_each(upkeep);
     for copy in status.history.iter().flat_map(|it| &it.copies) {
         let age = copy.age_seconds.map(|age| format!("{} old", span(age.saturating_mul(1000))));
         let age = age.as_deref().unwrap_or("not finished");
-        say!("the copy of {} in {} is {age}", plain(&copy.volume), plain(&copy.store));
+        say!("the off-site backup of {} in {} is {age}", plain(&copy.volume), plain(&copy.store));
     }
     encrypted(status);
     status.quotas.iter().flatten().for_each(full_owners);
     for (name, kind) in status.kinds.iter().filter(|_| status.kinds.len() > 1) {
         let [free, total] = [kind.free_bytes, kind.total_bytes].map(out::size);
-        say!("{}: {free} of {total} are free on {} disks", plain(name), kind.disks);
+        say!("{}: {free} of {total} free on {} disks", plain(name), kind.disks);
     }
     for it in status.mounts.iter().filter(|mount| mount.gateway) {
-        let state = if it.silent_seconds == 0 { "serves" } else { "is silent, and has served" };
+        let state = if it.silent_seconds == 0 { "serves" } else { "is unreachable; it served" };
         say!(
             "{}",
             plain(&format!(
@@ -124,30 +124,31 @@ fn full_owners(quota: &mooseng_admin::usage::Quota) {
 /// Prints the age of the newest backup, and the bytes that wait.
 fn upkeep(upkeep: &mooseng_admin::backups::Upkeep) {
     let span = |seconds: u64| mooseng_master::admin::span(seconds.saturating_mul(1000));
-    let backup = upkeep.backup_age_seconds.map(|age| format!("newest backup {} old", span(age)));
+    let backup =
+        upkeep.backup_age_seconds.map(|age| format!("newest metadata backup {} old", span(age)));
     let kept = match upkeep.keep_seconds {
-        0 => "freed at once".to_owned(),
+        0 => "freed immediately".to_owned(),
         seconds => format!("kept for {}", span(seconds)),
     };
-    say!("{}  unused data is {kept}", backup.as_deref().unwrap_or("no backup"));
+    say!("{}  deleted data is {kept}", backup.as_deref().unwrap_or("no metadata backup"));
     let moves = |obstacle: &str| match (obstacle, upkeep.move_bytes_per_second) {
-        ("", 0) => "; moves are paused".to_owned(),
-        ("", limit) => format!(", at up to {} a second", out::size(limit)),
+        ("", 0) => "; data movement is paused".to_owned(),
+        ("", limit) => format!(", at up to {}/s", out::size(limit)),
         (obstacle, _) => format!("; {obstacle}"),
     };
     let repair_limit = match upkeep.repair_bytes_per_second {
         0 => String::new(),
-        limit => format!(", at up to {} a second", out::size(limit)),
+        limit => format!(", at up to {}/s", out::size(limit)),
     };
-    let delay = if upkeep.keep_seconds > 0 { " after the backups' delay" } else { "" };
+    let delay = if upkeep.keep_seconds > 0 { " after the backup retention period" } else { "" };
     let kinds = [
         (
             upkeep.balancing_bytes,
-            format!("move to emptier servers{}", moves(&upkeep.balancing_obstacle)),
+            format!("be rebalanced{}", moves(&upkeep.balancing_obstacle)),
         ),
         (
             upkeep.tiering_bytes,
-            format!("move to their kind of disk{}", moves(&upkeep.tiering_obstacle)),
+            format!("move to the right device class{}", moves(&upkeep.tiering_obstacle)),
         ),
         (
             upkeep.moving_bytes,
@@ -160,15 +161,15 @@ fn upkeep(upkeep: &mooseng_admin::backups::Upkeep) {
         (upkeep.freeing_bytes + upkeep.delayed_bytes, format!("be freed{delay}")),
     ];
     for (bytes, what) in others.into_iter().chain(kinds).filter(|(bytes, _)| *bytes > 0) {
-        say!("{} wait to {what}", out::size(bytes));
+        say!("{} waiting to {what}", out::size(bytes));
     }
     for (what, bytes, rate) in [
-        ("repair runs", upkeep.repairing_bytes, upkeep.repaired_per_second),
-        ("moves run", moving, upkeep.moved_per_second),
+        ("repairing", upkeep.repairing_bytes, upkeep.repaired_per_second),
+        ("moving data", moving, upkeep.moved_per_second),
     ] {
         if bytes > 0 && rate > 0 {
             say!(
-                "{what} at {} a second: about {} are left",
+                "{what} at {}/s: about {} left",
                 out::size(rate),
                 span(bytes.div_ceil(rate))
             );
@@ -204,7 +205,7 @@ pub(super) async fn health(common: &Common) -> Result<u8, Fail> {
 pub(crate) fn verdict(word: &str, problems: &[Problem]) {
     let bad: Vec<_> = problems.iter().filter(|problem| problem.severity != "note").collect();
     let summary = match &bad[..] {
-        [] => "no problem was found".to_owned(),
+        [] => "no problems found".to_owned(),
         [one] => plain(&one.text),
         [worst, others @ ..] => format!("{} (and {} more)", plain(&worst.text), others.len()),
     };
@@ -214,7 +215,7 @@ pub(crate) fn verdict(word: &str, problems: &[Problem]) {
             say!("  {severity:8}  {}\n            -> {}", plain(text), plain(remedy));
         }
         if let Some(more @ 1..) = alike.len().checked_sub(SHOWN_MAX) {
-            say!("  {:8}  {more} more like these; --json lists all", alike[0].severity);
+            say!("  {:8}  {more} more like these; use --json to list them all", alike[0].severity);
         }
     }
 }
@@ -282,11 +283,11 @@ pub(super) fn servers_table(status: &Status) {
 
 pub(super) fn disks_table(status: &Status, is_shown: fn(&Disk) -> bool) {
     let row = |server: &Server, disk: &Disk| {
-        let ended = disk.scrub_age_seconds.map(|age| format!("ended {} ago", span(age * 1000)));
+        let ended = disk.scrub_age_seconds.map(|age| format!("finished {} ago", span(age * 1000)));
         let scrub = match (disk.scrubbed, ended) {
             (Some(checked), ended) => {
                 let before =
-                    ended.map(|ended| format!("; the last one {ended}")).unwrap_or_default();
+                    ended.map(|ended| format!("; previous scrub {ended}")).unwrap_or_default();
                 format!("{checked} of {} replicas{before}", disk.replicas.max(checked))
             }
             (None, ended) => known(ended),
@@ -296,7 +297,7 @@ pub(super) fn disks_table(status: &Status, is_shown: fn(&Disk) -> bool) {
             Disk { failed: true, .. } => "failed",
             Disk { draining: true, replicas: 0, .. } => "drained",
             Disk { draining: true, .. } => "draining",
-            _ => "works",
+            _ => "active",
         };
         let names = [format!("s{}", server.server), known(disk.path.as_ref()), disk.disk.clone()];
         let facts = [
@@ -332,7 +333,7 @@ pub(super) fn disks_table(status: &Status, is_shown: fn(&Disk) -> bool) {
             "STATE",
             "FREE",
             "REPLICAS",
-            "KIND",
+            "DEVICE CLASS",
             "INODES",
             "ERRORS",
             "LATENCY",

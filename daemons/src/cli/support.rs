@@ -55,7 +55,7 @@ pub(super) fn run(common: &Common, file: Option<PathBuf>) -> Result<(), Fail> {
     let named =
         || format!("mooseng-support-{}-{}.txt", seam::host_name(), seam::wall_ns() / 1_000_000_000);
     let file = file.unwrap_or_else(|| named().into());
-    let failed = |error| Fail::at(&file, format!("{error}; name a new file on a local disk"));
+    let failed = |error| Fail::at(&file, format!("{error}; specify a new file on a local disk"));
     let mut bundle =
         File::options().write(true).create_new(true).mode(0o600).open(&file).map_err(failed)?;
 
@@ -67,7 +67,7 @@ pub(super) fn run(common: &Common, file: Option<PathBuf>) -> Result<(), Fail> {
     bundle.sync_all().map_err(failed)?;
 
     let text = format!(
-        "{} is written; read it before you send it, because logs may name files",
+        "wrote {}; review it before you share it, because the logs may contain file names",
         file.display()
     );
     common.print(&json!({ "file": file.to_string_lossy() }), &text);
@@ -123,7 +123,7 @@ fn run_all(commands: Vec<(String, Command)>) -> Vec<Section> {
         let ending = match child.try_wait()? {
             Some(status) if status.success() => String::new(),
             Some(status) => format!("({status})\n"),
-            None => child.kill().map(|()| format!("(no end after {DEADLINE:?})\n"))?,
+            None => child.kill().map(|()| format!("(timed out after {DEADLINE:?})\n"))?,
         };
         Ok(tail(output)? + &ending)
     };

@@ -13,7 +13,7 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Most lines of the table.
 const SHOWN_MAX: usize = 20;
-const LOAD: [&str; 3] = ["CALLS/S", "READ/S", "WRITTEN/S"];
+const LOAD: [&str; 3] = ["OPS/S", "READ/S", "WRITTEN/S"];
 
 /// What each line is about.
 #[derive(Clone, Copy, PartialEq, clap::ValueEnum)]
@@ -22,7 +22,7 @@ pub(super) enum By {
     Mount,
     #[value(alias = "users", alias = "uid")]
     User,
-    /// A user in one cgroup, such as a job of Slurm or a pod
+    /// One user's processes in one cgroup, such as a Slurm job or a pod
     #[value(alias = "jobs", alias = "cgroup")]
     Job,
     #[value(alias = "volumes")]
@@ -36,7 +36,9 @@ pub(super) async fn run(common: &Common, by: By) -> Result<(), Fail> {
     loop {
         let status = masters.status_with_mounts().await?;
         let too_old =
-            || Fail::new("the leader is too old to tell users apart: upgrade the masters");
+            || Fail::new(
+                "the leader is too old to report load by user, job or volume: upgrade the masters",
+            );
         let busiest = status.busiest.as_ref().ok_or_else(too_old);
         if repeats {
             out::clear_screen();
@@ -68,7 +70,7 @@ fn sum(mounts: &[Mount]) {
         mounts.iter().filter_map(|mount| mount.per_second).map(part).fold(0, u64::saturating_add)
     };
     say!(
-        "{} mounts; each second {} operations, {} queries, {} read, {} written\n",
+        "{} clients; per second: {} metadata updates, {} queries, {} read, {} written\n",
         mounts.len(),
         sum(|load| load.operations),
         sum(|load| load.queries),
@@ -100,6 +102,6 @@ fn table(busiest: &Busiest, by: By) {
     };
     let (all, job) =
         if by == By::User { (&busiest.users, "BUSIEST JOB") } else { (&busiest.jobs, "JOB") };
-    let header = [&["USER", "REQUESTS/S"][..], &LOAD, &["HOST", "PROGRAM", job]].concat();
+    let header = [&["USER", "REQUESTS/S"][..], &LOAD, &["HOST", "COMMAND", job]].concat();
     out::table(&header, all.iter().take(SHOWN_MAX).map(row));
 }

@@ -45,59 +45,67 @@ fn text(what: &What) -> String {
     match what {
         What::Back { removed_ns, user, host, agent } => {
             let remover = agent.clone().unwrap_or_else(|| User::new(*user).to_string());
-            let by = |host| format!(", removed by {remover} on {host}");
+            let by = |host| format!(", deleted by {remover} on {host}");
             let by = out::plain(&host.as_ref().map(by).unwrap_or_default());
             format!("in the trash since {}{by}", date(removed_ns.cast_signed()))
         }
-        What::Missing => "missing since the snapshot".into(),
+        What::Missing => "deleted since the snapshot".into(),
         What::Replaced { present_ns, version_ns } => {
-            format!("the version of {} replaces that of {}", date(*version_ns), date(*present_ns))
+            format!(
+                "the version from {} replaces the one from {}",
+                date(*version_ns),
+                date(*present_ns)
+            )
         }
         What::Displaced { version } => {
-            format!("the replaced file is in the trash now; to keep it, copy {}", shown(version))
+            format!("the replaced file is now in the trash; to keep it, copy {}", shown(version))
         }
-        What::Deleted => "newer than the snapshot, and removed".into(),
-        What::Newer => "newer than the snapshot, and stays; --delete removes it".into(),
+        What::Deleted => "not in the snapshot; deleted".into(),
+        What::Newer => "not in the snapshot; kept (use --delete to delete it)".into(),
         What::StaysClosed => {
-            "closed to some users since the snapshot, and stays so; --all opens it".into()
+            "permissions were tightened after the snapshot; kept (use --all to restore them)".into()
         }
-        What::Opened => "open to more users than before".into(),
+        What::Opened => "accessible to more users than before".into(),
         What::SettingsBack { settings } => {
-            format!("gets its S3 settings back: {}", listed(settings))
+            format!("S3 settings restored: {}", listed(settings))
         }
         What::SettingsLeftOut { settings } => format!(
-            "lacks these S3 settings, which its owner can store through a gateway: {}",
+            "S3 settings not restored (the owner can set them again through an S3 gateway): {}",
             listed(settings)
         ),
-        What::StaysPrivate => "made private in S3 since the snapshot, and stays so".into(),
+        What::StaysPrivate => "made private in S3 after the snapshot; kept private".into(),
         What::PublicBucket => {
-            "a public S3 bucket, so anonymous clients may read the names that are back".into()
+            "this S3 bucket is public, so anonymous clients may be able to read the restored files"
+                .into()
         }
-        What::Routine => "left out, because a program has removed it during its work".into(),
+        What::Routine => "skipped: temporary file deleted by an application".into(),
         What::Doubtful { version } => format!(
-            "left out, because it may belong to another database; if it does not, undo {}",
+            "skipped: it may belong to a different database; if it does not, undo {}",
             shown(version)
         ),
-        What::Harmful => "newer than its database, and stays".into(),
+        What::Harmful => "newer than its database, and may corrupt it; kept".into(),
         What::Older { removed_ns } => format!(
-            "left out, because it was removed earlier; --since '{}' includes it",
+            "skipped: deleted earlier; use --since '{}' to include it",
             date(removed_ns.cast_signed())
         ),
         What::Taken { version } => format!(
-            "left out, because the name exists again; to replace it, undo {}",
+            "skipped: the path exists again; to replace it, undo {}",
             shown(version)
         ),
         What::Former { version } => format!(
-            "an earlier directory of this name is left out; to add its names, undo {}",
+            "skipped an earlier directory with this name; to restore its contents, undo {}",
             shown(version)
         ),
-        What::Foreign => "left out, because it was another user's".into(),
-        What::Unseen => "left out, because you may not see what was removed there".into(),
-        What::Mount => "left out, because it is another mount".into(),
+        What::Foreign => "skipped: owned by another user".into(),
+        What::Unseen => "skipped: no permission to see the files deleted there".into(),
+        What::Mount => "skipped: on a different mount".into(),
         What::Unfinished { at } => {
-            format!("not back yet; repeat the command, or remove its part {}", shown(at))
+            format!(
+                "partly restored; run the command again, or delete the partial copy {}",
+                shown(at)
+            )
         }
-        What::Failed { error } => format!("left out: {error}"),
+        What::Failed { error } => format!("skipped: {error}"),
     }
 }
 
@@ -114,7 +122,7 @@ fn print_notes(notes: &[Note], most: usize) {
             .take(most)
             .for_each(|note| say!("{}: {}", shown(&note.path), text(&note.what)));
         if let more @ 1.. = same.count() {
-            say!("and {more} more like these; --json lists all");
+            say!("and {more} more like these; use --json to list them all");
         }
     }
 }
@@ -124,16 +132,16 @@ fn print(path: &Path, report: &Report, is_dry: bool, how: &str) {
     print_notes(&report.notes, if is_dry { usize::MAX } else { NOTES_SHOWN });
     let path = shown(path);
     let size = out::size(report.bytes);
-    let (names, verb) = if report.names == 1 { ("name", "is") } else { ("names", "are") };
+    let (names, verb) = if report.names == 1 { ("entry", "was") } else { ("entries", "were") };
     let verb = if is_dry { "would be" } else { verb };
     let rest = match report.routine {
         0 => String::new(),
         left => format!(
-            "; {left} that programs have removed during their work, such as journals, need --all"
+            "; use --all to include temporary files, such as journals ({left} skipped)"
         ),
     };
     if report.failure.is_none() {
-        say!("{path}: {} {names} with {size} {verb} {how}{rest}", report.names);
+        say!("{path}: {} {names} ({size}) {verb} {how}{rest}", report.names);
     }
 }
 
@@ -157,25 +165,25 @@ pub(super) fn clone(common: &Common, source: &Path, target: &Path) -> Result<(),
 
 #[derive(clap::Args)]
 pub(super) struct UndoArgs {
-    /// Paths on a mount, which may have been removed, or versions in .snapshots/trash
+    /// Paths to restore: existing or deleted paths on a mount, or versions in .snapshots/trash
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
-    /// Take the files from the snapshot with this name, or from the last one up to a time such as
-    /// `yesterday 14:00`
+    /// Restore from the snapshot with this name, or from the latest snapshot at or before a time
+    /// such as `yesterday 14:00`
     #[arg(long, value_name = "NAME|TIME")]
     to: Option<String>,
-    /// With --to: remove the files and directories that the snapshot lacks
+    /// With --to, delete files and directories that are not in the snapshot
     #[arg(long, requires = "to")]
     delete: bool,
-    /// Bring back what was removed since this time, such as `2h` [default: since the last pause of
-    /// ten minutes between removals]
+    /// Restore everything deleted since this time, such as `2h` [default: since the last ten-minute
+    /// gap between deletions]
     #[arg(long, value_name = "TIME", conflicts_with = "to")]
     since: Option<String>,
-    /// Also bring back journals and locks, which can harm a database; with --to, also open
-    /// directories that were closed since
+    /// Also restore journal and lock files, which can corrupt a database; with --to, also restore
+    /// directory permissions that were tightened after the snapshot
     #[arg(long)]
     all: bool,
-    /// Change nothing, and list what would come back, be replaced or be left out
+    /// List what would be restored, replaced or skipped, without changing anything
     #[arg(long, short = 'n')]
     dry_run: bool,
 }
@@ -188,13 +196,13 @@ impl UndoArgs {
             let all = self.all;
             let is_dry = self.dry_run;
             let (path, report) = trash::undo(path, trash::Asked { since_ns, now_ns, all, is_dry })?;
-            return Ok((path, report, "back".to_owned()));
+            return Ok((path, report, "restored".to_owned()));
         };
         let name = snapshots::snapshot_at(path, wanted(word))?;
         let how = if name == *word {
-            "back".to_owned()
+            "restored".to_owned()
         } else {
-            format!("back from snapshot {}", out::plain(&name))
+            format!("restored from snapshot {}", out::plain(&name))
         };
         let asked =
             snapshots::Asked { deletes: self.delete, reopens: self.all, is_dry: self.dry_run };
@@ -204,7 +212,8 @@ impl UndoArgs {
 
 pub(super) fn undo(common: &Common, args: &UndoArgs) -> Result<(), Fail> {
     let moment = |word: &str| {
-        let why = "is no time in the past: give one such as 2h, 'yesterday 14:00' or '2026-12-24 10:00 +0100'";
+        let why = "is not a time in the past: use a value such as 2h, 'yesterday 14:00' or \
+            '2026-12-24 10:00 +0100'";
         moment_ns(word).ok_or_else(|| Fail::usage(format!("--since {} {why}", out::plain(word))))
     };
     let since_ns = args.since.as_deref().map(moment).transpose()?;

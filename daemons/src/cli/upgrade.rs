@@ -7,11 +7,15 @@ use mooseng_process::fail::Fail;
 
 #[derive(Subcommand)]
 pub(super) enum UpgradeCommand {
-    /// Show whether the upgrade is final, and which masters run the new version
+    /// Show the state of the upgrade and each master's feature level
     Status,
-    /// Keep the old version installable; run this before the last master is upgraded
+    /// Hold the upgrade so that it can be rolled back
+    ///
+    /// Run this before you upgrade the last master.
     Hold,
-    /// End the hold and switch the new features on; this cannot be undone
+    /// Finalize the upgrade and enable the new features
+    ///
+    /// This releases the hold and cannot be undone.
     Finalize,
 }
 
@@ -33,7 +37,8 @@ pub(super) async fn run(common: &Common, command: UpgradeCommand) -> Result<(), 
         && upgrade.masters.len() > 1
     {
         eprintln!(
-            "mooseng: warning: only m{} is known to have the hold, because older masters cannot store it; if you lose or remove that master, run `mooseng upgrade hold` again",
+            "mooseng: warning: only m{} is known to have recorded the hold, because older masters \
+             cannot store it; if you lose or remove that master, run `mooseng upgrade hold` again",
             only.node
         );
     }
@@ -44,26 +49,25 @@ fn summary(upgrade: &Upgrade) -> String {
     let rules = upgrade.rules;
     match (upgrade.pending, upgrade.held) {
         (true, true) => format!(
-            "the upgrade is held at rules {rules}: the old version can be installed again until \
+            "the upgrade is held at feature level {rules}: you can roll back until you run \
              `mooseng upgrade finalize`"
         ),
         (true, false) => format!(
-            "the upgrade is under way, at rules {rules}: it becomes final with the last master, \
-             unless you run `mooseng upgrade hold`"
+            "the upgrade is in progress at feature level {rules}: it becomes final when the last \
+             master is upgraded, unless you run `mooseng upgrade hold`"
         ),
         (false, true) => format!(
-            "rules {rules} are final, so no older version can be installed; the next upgrade will \
-             be held"
+            "feature level {rules} is final, so you cannot downgrade; the next upgrade will be held"
         ),
-        (false, false) => format!("rules {rules} are final, so no older version can be installed"),
+        (false, false) => format!("feature level {rules} is final, so you cannot downgrade"),
     }
 }
 
 fn describe(master: &UpgradedMaster) -> String {
     let state = match master.rules_known {
-        Some(rules) => format!("knows rules {rules}"),
+        Some(rules) => format!("supports feature level {rules}"),
         None if master.alive => "runs version 0.5.0 or older".to_owned(),
-        None => "does not answer".to_owned(),
+        None => "is not responding".to_owned(),
     };
     format!("m{} at {} {state}", master.node, master.address)
 }

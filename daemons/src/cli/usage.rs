@@ -13,32 +13,35 @@ use std::path::PathBuf;
 pub(super) struct QuotaArgs {
     /// Any path in the volume [default: list all quotas]
     dir: Option<PathBuf>,
-    /// Most bytes that its files may hold, such as 500G or 1.5T; `none` takes the limit away
+    /// Maximum amount of file data, such as 500G or 1.5T; `none` removes the limit
     #[arg(long, value_name = "SIZE", requires = "dir", allow_hyphen_values = true)]
     bytes: Option<String>,
-    /// Most files, directories and other inodes, such as 5M; `none` takes the limit away
+    /// Maximum number of inodes (files, directories and so on), such as 5M; `none` removes the
+    /// limit
     #[arg(long, value_name = "COUNT", requires = "dir", allow_hyphen_values = true)]
     inodes: Option<String>,
-    /// Only for the files of this user in the volume; the limit `default` returns to that of
-    /// --each-user
+    /// Apply the quota to this user's files in the volume; a limit of `default` reverts to the
+    /// --each-user limit
     #[arg(long, value_name = "NAME|UID", requires = "dir", group = "who")]
     user: Option<String>,
-    /// Only for the files of this group in the volume
+    /// Apply the quota to this group's files in the volume
     #[arg(long, value_name = "NAME|GID", requires = "dir", group = "who")]
     group: Option<String>,
-    /// For each user but root that has no limit of its own
+    /// Apply the quota to each user who has no individual quota, except root
     #[arg(long, requires = "dir", group = "who")]
     each_user: bool,
-    /// Most calls of the masters in a second, such as 5k, for all mounts and gateways together whose
-    /// export lies in the volume; `none` takes the limit away
+    /// Maximum metadata operations per second, such as 5k, shared by all clients and S3 gateways
+    /// whose export is in the volume; `none` removes the limit
     #[arg(long, value_name = "COUNT", requires = "dir", conflicts_with = "who")]
     #[arg(allow_hyphen_values = true)]
     calls: Option<String>,
-    /// Most bytes that their programs read in a second, such as 100M
+    /// Maximum bytes read per second, such as 100M, shared by all clients and S3 gateways whose
+    /// export is in the volume; `none` removes the limit
     #[arg(long, value_name = "SIZE", requires = "dir", conflicts_with = "who")]
     #[arg(allow_hyphen_values = true)]
     read: Option<String>,
-    /// Most bytes that their programs write in a second
+    /// Maximum bytes written per second, such as 100M, shared by all clients and S3 gateways whose
+    /// export is in the volume; `none` removes the limit
     #[arg(long, value_name = "SIZE", requires = "dir", conflicts_with = "who")]
     #[arg(allow_hyphen_values = true)]
     write: Option<String>,
@@ -55,11 +58,13 @@ fn limit(
         "none" | "off" | "unlimited" => Ok(if is_user { u64::MAX } else { 0 }),
         "default" if is_user => Ok(0),
         "default" => Err(Fail::usage(format!(
-            "--{flag}: `default` works only with --user, for bytes and inodes: give a limit, or `none`"
+            "--{flag}: `default` works only with --user, for --bytes and --inodes: specify a limit \
+             or `none`"
         ))),
         _ => read(word).filter(|most| (1..1 << 63).contains(most)).ok_or_else(|| {
             Fail::usage(format!(
-                "--{flag} {} is no limit: give one above 0, such as {example}, or `none`",
+                "--{flag} {} is not a valid limit: use a value above 0, such as {example}, or \
+                 `none`",
                 out::plain(word)
             ))
         }),
@@ -106,7 +111,9 @@ pub(super) async fn quota(common: &Common, args: QuotaArgs) -> Result<(), Fail> 
                 Sight::Mounts(seen) => seen.mounts.into_iter().map(|mount| mount.quota).collect(),
             };
             quotas.ok_or_else(|| {
-                Fail::new("no leader of this version answers: see `mooseng status`")
+                Fail::new(
+                    "the leader is unreachable or too old to report quotas: see `mooseng status`",
+                )
             })?
         }
     };
@@ -117,7 +124,7 @@ pub(super) async fn quota(common: &Common, args: QuotaArgs) -> Result<(), Fail> 
     }
     if !common.json && all.iter().any(|it| it.per_second.is_some()) {
         say!("");
-        let header = ["VOLUME", "CALLS/S", "READ/S", "WRITTEN/S", "LIMITED MOUNTS"];
+        let header = ["VOLUME", "OPS/S", "READ/S", "WRITTEN/S", "LIMITED CLIENTS"];
         out::table(&header, all.iter().filter_map(rates_row));
     }
     Ok(())

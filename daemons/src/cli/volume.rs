@@ -15,55 +15,60 @@ const REMOVED_WITHIN_MS: u32 = 2000;
 
 #[derive(Subcommand)]
 pub(super) enum VolumeCommand {
-    /// Make a volume of a new or empty directory
+    /// Create a volume from a new or empty directory
     Create {
-        /// A directory on a mount, or its path from the root of the cluster's filesystem
+        /// Directory for the volume, as a path on a mount or from the cluster's root directory
         dir: PathBuf,
-        /// Give the directory to this user and group; a new one belongs to root
+        /// Owner and group of the directory; without this flag, a new directory is owned by root
         #[arg(long, value_name = "UID:GID")]
         owner: Option<String>,
     },
-    /// Remove an empty volume that has neither exports nor snapshots, with its directory
+    /// Remove a volume and its directory
+    ///
+    /// Without --recursive, the volume must be empty and have no exports or snapshots.
     Remove {
-        /// The volume on a mount, or its path from the root of the cluster's filesystem
+        /// Volume, as a path on a mount or from the cluster's root directory
         dir: PathBuf,
-        /// Remove it with its files and the volumes inside, in the background and through the
-        /// trash; named snapshots stay
+        /// Also remove the volume's files and nested volumes; they are moved to the trash in the
+        /// background, and named snapshots are kept
         #[arg(long, short)]
         recursive: bool,
     },
-    /// Make a new volume with the files of another one or of its snapshot, without copying their
-    /// bytes
+    /// Clone a volume or one of its snapshots without copying data
     Clone {
-        /// A volume on a mount, or its path from the root of the cluster's filesystem
+        /// Volume to clone, as a path on a mount or from the cluster's root directory
         source: PathBuf,
-        /// The new volume, in the same way
+        /// New volume, as a path on a mount or from the cluster's root directory
         dir: PathBuf,
-        /// Take the files of this snapshot of the source
+        /// Clone this snapshot of the source volume
         #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
         snapshot: Option<String>,
     },
-    /// Bring a volume back from the trash after `remove --recursive`, without copying its bytes
+    /// Restore a removed volume from the trash
+    ///
+    /// Restores a volume after `volume remove --recursive`, without copying data.
     Restore {
-        /// The path that the volume had: on a mount, or from the root of the cluster's filesystem
+        /// Former path of the volume, on a mount or from the cluster's root directory
         dir: PathBuf,
-        /// Give it this path instead; needed while snapshots keep its old directory
+        /// Restore to this path instead; required while the old directory still exists because of
+        /// its snapshots
         #[arg(long, value_name = "DIR")]
         to: Option<PathBuf>,
     },
-    /// Show the state, use, snapshots and exports of one volume
+    /// Show a volume's state, usage, snapshots and exports
     Show {
-        /// The volume on a mount, or its path from the root of the cluster's filesystem
+        /// Volume, as a path on a mount or from the cluster's root directory
         dir: PathBuf,
     },
-    /// Allow POSIX ACLs in a volume and those inside it; from the first ACL on, mounts before 0.3.0
-    /// are refused there
+    /// Enable POSIX ACLs in a volume and its nested volumes
+    ///
+    /// Once the first ACL is set, clients older than version 0.3.0 can no longer use the volume.
     Acls {
-        /// The volume on a mount, or its path from the root of the cluster's filesystem; / is all
-        /// of that
+        /// Volume, as a path on a mount or from the cluster's root directory; / is the whole
+        /// filesystem
         dir: PathBuf,
     },
-    /// Show all volumes
+    /// List volumes
     List,
 }
 
@@ -72,7 +77,7 @@ pub(super) async fn run(common: &Common, command: VolumeCommand) -> Result<(), F
         VolumeCommand::Create { dir, owner: typed } => {
             let owner = typed.as_deref().map(owner).transpose()?;
             let made = common.locator().resolve_directory(&dir)?.create_volume(owner).await?;
-            common.print(&made, &format!("{} is a volume", dir.display()));
+            common.print(&made, &format!("created volume {}", dir.display()));
         }
         VolumeCommand::Clone { source, dir, snapshot } => {
             let source = common.locator().resolve_directory(&source)?;
@@ -91,11 +96,11 @@ pub(super) async fn run(common: &Common, command: VolumeCommand) -> Result<(), F
         VolumeCommand::Remove { dir, recursive: true } => remove_all(common, &dir).await?,
         VolumeCommand::Remove { dir, recursive: false } => {
             let removed = common.locator().resolve_directory(&dir)?.remove_volume().await?;
-            common.print(&removed, &format!("volume {} is removed", dir.display()));
+            common.print(&removed, &format!("removed volume {}", dir.display()));
         }
         VolumeCommand::Acls { dir } => {
             let done = common.locator().resolve_directory(&dir)?.allow_acls().await?;
-            common.print(&done, &format!("{} allows ACLs", dir.display()));
+            common.print(&done, &format!("enabled ACLs in {}", dir.display()));
         }
         VolumeCommand::List => {
             let volumes = common.connect()?.list_volumes().await?;
@@ -132,15 +137,16 @@ async fn restore(common: &Common, dir: &Path, to: Option<&Path>) -> Result<(), F
     {
         return Err(Fail::at(
             dir,
-            "the directory of the removed volume is still there: name another path with --to",
+            "the removed volume's directory still exists: specify a different path with --to",
         ));
     }
     let new = target.clone_volume(&source, source.as_removed()).await?;
-    let buckets = "any S3 buckets in it have their last settings again, including public access and lifecycle rules";
+    let buckets = "any S3 buckets in the volume were restored with their previous settings, \
+        including public access and lifecycle rules";
     common.print(&new, &format!("{}\n{buckets}", describe(&new)));
     match new.removed_inodes {
         Some(all) if all > new.used_inodes => Err(Fail::new(format!(
-            "only {} of {all} inodes are back, because the trash did not have the others",
+            "only {} of {all} inodes were restored, because the rest were not in the trash",
             new.used_inodes
         ))),
         _ => Ok(()),
@@ -152,12 +158,14 @@ async fn remove_all(common: &Common, dir: &Path) -> Result<(), Fail> {
     let before = Details::from(target.existing_volume(None, 0).await?);
     let rest = match target.volume(Some(Kind::Remove(EmptyRow {})), REMOVED_WITHIN_MS).await? {
         None => "",
-        Some(left) if left.snapshots.is_empty() => "; its files go in the background",
-        Some(_) => "; its directory stays until its snapshots are deleted",
+        Some(left) if left.snapshots.is_empty() => {
+            "; its files are being deleted in the background"
+        }
+        Some(_) => "; its directory remains until its snapshots are deleted",
     };
     common.print(
         &Volume { state: "removed", ..before.volume },
-        &format!("volume {} is removed{rest}", dir.display()),
+        &format!("removed volume {}{rest}", dir.display()),
     );
     Ok(())
 }

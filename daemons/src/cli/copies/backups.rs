@@ -40,8 +40,8 @@ impl Bucket {
 
     fn failed(&self, name: &str, failure: Failure) -> Fail {
         let why = match failure {
-            Failure::Missing => "there is no such backup: check its name".to_owned(),
-            Failure::Exists => "the name is taken: repeat the command".to_owned(),
+            Failure::Missing => "no such backup: check its name".to_owned(),
+            Failure::Exists => "the object already exists: run the command again".to_owned(),
             Failure::Unreadable(why)
             | Failure::Withheld(why)
             | Failure::Full(why)

@@ -21,10 +21,11 @@ const THREADS_MAX: usize = 4;
 /// A store and its key, as the command line names them.
 #[derive(clap::Args)]
 struct Place {
-    /// A directory, or s3://BUCKET/PREFIX with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION or
-    /// AWS_ENDPOINT_URL in the environment
+    /// Backup repository: a directory or s3://BUCKET/PREFIX; for S3, set AWS_ACCESS_KEY_ID,
+    /// AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL in the environment
+    #[arg(value_name = "REPOSITORY")]
     store: String,
-    /// The file with the store's key, which `mooseng key` has written
+    /// Encryption key file for the repository, created by `mooseng key`
     #[arg(long, value_name = "FILE")]
     key: PathBuf,
 }

@@ -13,22 +13,22 @@ pub(super) const RETENTION: [&str; 6] = ["last", "hourly", "daily", "weekly", "m
 
 #[derive(clap::Args, Clone, Copy)]
 pub(super) struct Retention {
-    /// Keep so many of the latest copies; the newest one always stays
+    /// Keep the last COUNT backups; the newest backup is always kept
     #[arg(long, value_name = "COUNT", default_value_t = 0, hide_default_value = true)]
     last: usize,
-    /// Keep the last copy of each of so many hours that have one
+    /// Keep the last backup of each hour, for the last COUNT hours that have a backup
     #[arg(long, value_name = "COUNT", default_value_t = 0, hide_default_value = true)]
     hourly: usize,
-    /// The same for days of UTC
+    /// Keep the last backup of each day (UTC), for the last COUNT days that have a backup
     #[arg(long, value_name = "COUNT", default_value_t = 0, hide_default_value = true)]
     daily: usize,
-    /// The same for weeks
+    /// Keep the last backup of each week, for the last COUNT weeks that have a backup
     #[arg(long, value_name = "COUNT", default_value_t = 0, hide_default_value = true)]
     weekly: usize,
-    /// The same for months
+    /// Keep the last backup of each month, for the last COUNT months that have a backup
     #[arg(long, value_name = "COUNT", default_value_t = 0, hide_default_value = true)]
     monthly: usize,
-    /// The same for years
+    /// Keep the last backup of each year, for the last COUNT years that have a backup
     #[arg(long, value_name = "COUNT", default_value_t = 0, hide_default_value = true)]
     yearly: usize,
 }
@@ -51,16 +51,17 @@ pub(crate) struct Args {
     place: Place,
     #[command(flatten)]
     retention: Retention,
-    /// Show what would stay, and change nothing
+    /// Show which backups would be kept or deleted, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Give up the copies whose list of files is damaged
+    /// Delete backups whose file list is damaged
     #[arg(long)]
     drop_damaged: bool,
-    /// Give up the copies that have lost bytes of files, if a later copy is intact
+    /// Delete backups that have lost file data, provided that a later backup is intact
     #[arg(long)]
     drop_incomplete: bool,
-    /// Give up what an interrupted sender has stored; a sender that is still running fails
+    /// Delete the data left by an interrupted `mooseng send`; a `send` that is still running will
+    /// fail
     #[arg(long)]
     drop_unfinished: bool,
 }
@@ -94,13 +95,13 @@ fn tell(common: &Common, report: &Report, is_dry: bool) -> Result<(), Fail> {
     let Report { kept, dropped, incomplete, freed_bytes, losses, .. } = report;
     if is_dry && !common.json {
         let mut all = Vec::from_iter(
-            kept.iter().map(|it| (it, "stays")).chain(dropped.iter().map(|it| (it, "goes"))),
+            kept.iter().map(|it| (it, "keep")).chain(dropped.iter().map(|it| (it, "delete"))),
         );
         all.sort_by_key(|(copy, _)| copy.number);
         let row = |(copy, fate): (&pb::Copy, &str)| {
             vec![copy.number.to_string(), mooseng_trees::date(copy.time_ns), fate.to_owned()]
         };
-        out::table(&["COPY", "TIME", ""], all.into_iter().map(row));
+        out::table(&["BACKUP", "TIME", "ACTION"], all.into_iter().map(row));
     }
 
     let value = json!({
@@ -111,33 +112,39 @@ fn tell(common: &Common, report: &Report, is_dry: bool) -> Result<(), Fail> {
     let (kept, dropped, freed) = (kept.len(), dropped.len(), out::size(*freed_bytes));
     let text = match is_dry {
         true => format!(
-            "{kept} copies would stay, {dropped} would go, and about {freed} would be freed"
+            "would keep {kept} backups, delete {dropped}, and free about {freed}"
         ),
-        false => format!("{kept} copies stay, {dropped} are gone, and {freed} are freed"),
+        false => format!("kept {kept} backups, deleted {dropped}, and freed {freed}"),
     };
     common.print(&value, &text);
 
     if report.has_dropped_unfinished {
         let verb = if is_dry { "would be" } else { "was" };
         eprintln!(
-            "mooseng: the unfinished copy {verb} dropped; the next `mooseng send` begins a new one"
+            "mooseng: the unfinished backup {verb} deleted; the next `mooseng send` starts a new \
+             one"
         );
     }
     losses.iter().for_each(|loss| eprintln!("lost: {}", out::plain(&loss.to_string())));
     for (number, loss) in incomplete {
-        eprintln!("copy {number} is incomplete: {}", out::plain(&loss.to_string()));
+        eprintln!("backup {number} is incomplete: {}", out::plain(&loss.to_string()));
     }
     if !incomplete.is_empty() {
         return Err(Fail::new(
-            "the store is damaged, and no intact copy was dropped in favour of an incomplete one: `mooseng receive --verify` names the files, `mooseng send` makes a whole copy, and then --drop-incomplete gives up the others",
+            "the repository is damaged, but no intact backup was deleted in favour of an \
+             incomplete one: list the affected files with `mooseng receive --verify`, create a \
+             complete backup with `mooseng send`, then prune with --drop-incomplete",
         ));
     }
     if !losses.is_empty() {
-        return Err(Fail::new("the store is damaged: `mooseng receive --verify` names the files"));
+        return Err(Fail::new(
+            "the repository is damaged: list the affected files with `mooseng receive --verify`",
+        ));
     }
     if report.unshrunk_packs > 0 {
         return Err(Fail::new(format!(
-            "the store has no room to shrink {} objects: free 32 MiB there, and repeat the command",
+            "not enough free space in the repository to repack {} objects: free up 32 MiB and run \
+             the command again",
             report.unshrunk_packs
         )));
     }

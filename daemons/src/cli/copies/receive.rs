@@ -15,29 +15,32 @@ use std::path::{Path, PathBuf};
 pub(crate) struct Args {
     #[command(flatten)]
     pub(super) place: Place,
-    /// The directory that stands for the volume's root; it is made if it is missing
+    /// Directory to restore into, which corresponds to the volume's root; it is created if it does
+    /// not exist
     #[arg(required_unless_present_any = ["list", "verify"])]
     target: Option<PathBuf>,
-    /// Take the newest copy up to this time, such as 3d or "2027-01-31 14:00" [default: the newest]
+    /// Use the latest backup at or before this time, such as 3d or "2027-01-31 14:00" [default: the
+    /// newest backup]
     #[arg(long, value_name = "TIME")]
     pub(super) at: Option<String>,
-    /// Take the copy with this number of --list
+    /// Use the backup with this number, as shown by --list
     #[arg(long, value_name = "NUMBER", conflicts_with = "at")]
     pub(super) copy: Option<u64>,
-    /// Restore only this file or directory, named from the volume's root
+    /// Restore only this file or directory, given relative to the volume's root
     #[arg(long, value_name = "PATH", conflicts_with_all = ["list", "verify"])]
     pub(super) only: Option<PathBuf>,
-    /// Replace files that the target has; files that the copy lacks stay
+    /// Overwrite existing files in the target; files that are not in the backup are kept
     #[arg(long, conflicts_with_all = ["list", "verify"])]
     pub(super) overwrite: bool,
-    /// Also restore the volumes, storage classes, quotas and schedules; needs a target on a mount, and an
-    /// administrator's credential
+    /// Also restore volumes, storage classes, quotas and snapshot schedules; requires a target on a
+    /// mount and an administrator credential
     #[arg(long, conflicts_with_all = ["list", "verify", "only"])]
     pub(super) volumes: bool,
-    /// Show the copies in the store
+    /// List the backups in the repository
     #[arg(long, conflicts_with_all = ["target", "verify", "at", "copy"])]
     list: bool,
-    /// Read and check all copies, or the chosen one, and note any damage in the store for the next sender
+    /// Read and verify all backups, or only the selected one, and record any damage in the
+    /// repository for the next `mooseng send`
     #[arg(long, conflicts_with = "target")]
     verify: bool,
 }
@@ -49,7 +52,8 @@ pub(crate) fn run(common: &Common, args: &Args) -> Result<(), Fail> {
         copies.losses.iter().for_each(|loss| eprintln!("lost: {loss}"));
         let Some((_, latest)) = copies.latest.as_ref().filter(|_| !copies.finished.is_empty())
         else {
-            let why = "the store has no finished copy: check its name, or run `mooseng send`";
+            let why = "the repository has no finished backups: check its location, or run `mooseng \
+                send`";
             return Err(Fail::new(format!("{}: {why}", args.place.store)));
         };
         match &args.target {
@@ -67,7 +71,8 @@ pub(crate) fn run(common: &Common, args: &Args) -> Result<(), Fail> {
         // A lost manifest may have stood for the wanted copy.
         if !copies.losses.is_empty() && args.copy.is_none() {
             return Err(Fail::new(
-                "the store has lost the objects above, and with them perhaps copies: put them back, or run `mooseng send` and then `mooseng prune --drop-damaged`",
+                "the repository has lost the objects listed above, so backups may be missing: put \
+                 the objects back, or run `mooseng send` and then `mooseng prune --drop-damaged`",
             ));
         }
         Ok(())
@@ -76,7 +81,8 @@ pub(crate) fn run(common: &Common, args: &Args) -> Result<(), Fail> {
 
 pub(super) fn choose<'a>(args: &Args, copies: &'a Copies) -> Result<&'a pb::Copy, Fail> {
     let moment = |text: &String| {
-        let why = "is no time in the past, such as 3d or \"2027-01-31 14:00\"; a copy's number goes behind --copy";
+        let why = "is not a time in the past, such as 3d or \"2027-01-31 14:00\"; to select a \
+            backup by number, use --copy";
         units::moment_ns(text).ok_or_else(|| Fail::usage(format!("--at: `{text}` {why}")))
     };
     let upto_ns = args.at.as_ref().map(moment).transpose()?.unwrap_or(u64::MAX);
@@ -86,7 +92,7 @@ pub(super) fn choose<'a>(args: &Args, copies: &'a Copies) -> Result<&'a pb::Copy
     let fits = |copy: &&pb::Copy| is_early(copy) && args.copy.is_none_or(|it| it == copy.number);
     copies.finished.iter().rfind(fits).ok_or_else(|| {
         Fail::new(format!(
-            "{}: the store has no such copy: --list shows those that it has",
+            "{}: no such backup in the repository: use --list to see the available backups",
             args.place.store
         ))
     })
@@ -102,8 +108,8 @@ fn list(common: &Common, archive: &Archive, latest: &pb::Manifest, copies: &[pb:
     }
     let row =
         |it: &pb::Copy| vec![it.number.to_string(), date(it.time_ns), it.lacking_files.to_string()];
-    out::table(&["COPY", "TIME", "INCOMPLETE FILES"], copies.iter().map(row));
-    say!("the copies of volume {} take {}", out::plain(&volume), out::size(stored_bytes));
+    out::table(&["BACKUP", "TIME", "INCOMPLETE FILES"], copies.iter().map(row));
+    say!("the backups of volume {} use {}", out::plain(&volume), out::size(stored_bytes));
 }
 
 pub(super) fn complain(bar: &ProgressBar, word: &str, path: &Path, why: &str) {
@@ -122,7 +128,7 @@ async fn check(
     let mut count = 0_u64;
     let harmed = |copy: &pb::Copy, path: &Path, why: String| {
         count += 1;
-        complain(&bar, &format!("copy {}", copy.number), path, &why);
+        complain(&bar, &format!("backup {}", copy.number), path, &why);
     };
     let verified = verify::verify(archive, top, copies, |bytes| bar.inc(bytes), harmed).await;
     let report = verified.map_err(|error| args.place.failed(&error))?;
@@ -135,7 +141,7 @@ async fn check(
         "damaged_objects": report.losses.len(),
     });
     let text = format!(
-        "{} copies with {} were read: {count} names are harmed",
+        "verified {} backups ({} read): {count} damaged entries",
         copies.len(),
         out::size(bar.position())
     );
@@ -145,16 +151,19 @@ async fn check(
     if count > 0 {
         return Err(Fail::new(match report.unreported {
             None => {
-                "the store is damaged: put its objects back, or run `mooseng send`, which makes a whole copy without --full, and then `mooseng prune --drop-incomplete`"
+                "the repository is damaged: put the lost objects back, or run `mooseng send` to \
+                 create a complete backup (--full is not needed) and then `mooseng prune \
+                 --drop-incomplete`"
             }
             Some(_) => {
-                "the store is damaged: put its objects back, or run `mooseng send --full` and then `mooseng prune`"
+                "the repository is damaged: put the lost objects back, or run `mooseng send \
+                 --full` and then `mooseng prune`"
             }
         }));
     }
     if copies.is_empty() {
         return Err(Fail::new(
-            "`mooseng prune` has dropped the copies meanwhile: repeat the command",
+            "`mooseng prune` deleted the backups during verification: run the command again",
         ));
     }
     Ok(())
@@ -163,14 +172,15 @@ async fn check(
 fn warn(report: &verify::Report, harmed_names: u64) {
     report.losses.iter().for_each(|loss| eprintln!("lost: {}", out::plain(&loss.to_string())));
     if let Some(error) = &report.unreported {
-        eprintln!("mooseng: the next sender will not know of the damage: {error}");
+        eprintln!("mooseng: could not record the damage for the next `mooseng send`: {error}");
     }
     if !report.pruned.is_empty() {
-        eprintln!("mooseng: {} copies were pruned meanwhile", report.pruned.len());
+        eprintln!("mooseng: {} backups were pruned during verification", report.pruned.len());
     }
     if harmed_names == 0 && (report.unmirrored > 0 || !report.losses.is_empty()) {
         eprintln!(
-            "mooseng: the store has parts of the lists of files only once; `mooseng send` and `mooseng prune` store them again"
+            "mooseng: parts of the repository's file lists have no redundant copy; `mooseng send` \
+             and `mooseng prune` restore the redundancy"
         );
     }
 }

@@ -26,7 +26,7 @@ use tokio::sync::mpsc::{Receiver, channel};
 fn names_of(only: &Path) -> Result<PathBuf, Fail> {
     if only.components().any(|part| part == Component::ParentDir) {
         return Err(Fail::usage(format!(
-            "--only: name {} from the volume's root, without `..`",
+            "--only: specify {} relative to the volume's root, without `..`",
             only.display()
         )));
     }
@@ -68,7 +68,8 @@ fn resumed_copy<'a>(
         return Err(Fail::at(
             target,
             format!(
-                "the directory has an incomplete restore of copy {number}: complete it with --copy {number}, or replace its files with --copy {chosen} --overwrite"
+                "the directory contains an incomplete restore of backup {number}: complete it with \
+                 --copy {number}, or replace its files with --copy {chosen} --overwrite"
             ),
         ));
     }
@@ -77,11 +78,13 @@ fn resumed_copy<'a>(
         return Err(Fail::at(
             target,
             format!(
-                "the directory has an interrupted restore of copy {number}, which the store no longer has: name an empty directory, or mix another copy into it with --copy"
+                "the directory contains an interrupted restore of backup {number}, which is no \
+                 longer in the repository: specify an empty directory, or use --copy to merge a \
+                 different backup into this one"
             ),
         ));
     };
-    eprintln!("mooseng: resuming the interrupted restore of copy {number}");
+    eprintln!("mooseng: resuming the interrupted restore of backup {number}");
     Ok(Some(copy))
 }
 
@@ -97,7 +100,7 @@ pub(super) async fn restore(
     let only = names_of(args.only.as_deref().unwrap_or(Path::new("")))?;
     let failed = |error| args.place.failed(&error);
     let unwritable = |error: io::Error| {
-        Fail::at(target, format!("{error}; fix that and repeat the command, which resumes"))
+        Fail::at(target, format!("{error}; fix the problem and run the command again to resume"))
     };
 
     let new = pb::Journal {
@@ -111,8 +114,12 @@ pub(super) async fn restore(
     let resumed = earlier.as_ref().map(|it| resumed_copy(args, copies, it, target)).transpose()?;
     let copy = resumed.flatten().map_or_else(|| choose(args, copies), Ok)?;
     if !may_have(archive, latest.top, copy, &only).await.map_err(failed)? {
-        let why = "name a path from the volume's root, or another copy";
-        return Err(Fail::new(format!("copy {} has no /{}: {why}", copy.number, only.display())));
+        let why = "specify a path relative to the volume's root, or a different backup";
+        return Err(Fail::new(format!(
+            "backup {} does not contain /{}: {why}",
+            copy.number,
+            only.display()
+        )));
     }
 
     let mut cluster = None;
@@ -129,7 +136,8 @@ pub(super) async fn restore(
     let _lock = lock(&journal, target)?;
     if journal.is_resumed && journal.state.copy != copy.number {
         eprintln!(
-            "mooseng: the directory has an interrupted restore of copy {}, whose files stay beside those of copy {}",
+            "mooseng: the directory contains an interrupted restore of backup {}; its files will \
+             be mixed with the files from backup {}",
             journal.state.copy, copy.number
         );
     }
@@ -172,7 +180,7 @@ fn lock(journal: &Journal, target: &Path) -> Result<Option<File>, Fail> {
     let file = File::options().write(true).open(journal.path()).ok();
     if file.as_ref().is_some_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock))) {
         let why =
-            "another `mooseng receive` is restoring into this directory: wait until it has ended";
+            "another `mooseng receive` is restoring into this directory: wait for it to finish";
         return Err(Fail::at(target, why));
     }
     Ok(file)
@@ -241,9 +249,10 @@ fn tell(
         "failed": failed, "reduced": reduced, "without_s3_settings": without_s3_settings,
         "extra": extra, "settings": volumes,
     });
-    let there = if present > 0 { format!("; {present} were there already") } else { String::new() };
+    let there =
+        if present > 0 { format!("; {present} were already present") } else { String::new() };
     let text = format!(
-        "{names} names with {} are restored from copy {} of {}{there}",
+        "restored {names} entries ({}) from backup {} of {}{there}",
         out::size(bytes),
         copy.number,
         date(copy.time_ns)
@@ -254,36 +263,44 @@ fn tell(
     failures.iter().for_each(|why| eprintln!("not restored: {}", out::plain(why)));
     if let Some(first) = first_extra {
         eprintln!(
-            "mooseng: the directory also has {extra} names that copy {} lacks, such as {}; for the copy alone, restore into an empty directory",
+            "mooseng: the directory also contains {extra} entries that are not in backup {}, such \
+             as {}; to get only the backup's files, restore into an empty directory",
             copy.number,
             out::path(Path::new("/").join(first).as_os_str().as_bytes())
         );
     }
     if reduced > 0 {
         eprintln!(
-            "mooseng: {reduced} names lack their owner or an extended attribute; these need root, and a filesystem that has them"
+            "mooseng: could not restore the owner or extended attributes of {reduced} entries; \
+             this requires root and a filesystem that supports them"
         );
     }
     if without_s3_settings > 0 {
         eprintln!(
-            "mooseng: {without_s3_settings} S3 buckets or objects are restored without their settings (public ACL, policy, CORS and lifecycle rules); store those again through a gateway"
+            "mooseng: {without_s3_settings} S3 buckets or objects were restored without their \
+             settings (public ACL, policy, CORS and lifecycle rules); set them again through an S3 \
+             gateway"
         );
     }
     if public_buckets > 0 {
         eprintln!(
-            "mooseng: the target is, has or lies in a public S3 bucket, so anonymous clients may read restored files"
+            "mooseng: the target overlaps a public S3 bucket, so anonymous clients may be able to \
+             read the restored files"
         );
     }
     match (failed, taken) {
         (0, 0) if failures.is_empty() => Ok(()),
         (0, 0) => Err(Fail::new(
-            "the files are restored, but not all settings: fix the causes above and repeat the command",
+            "the files were restored, but some settings were not: fix the errors above and run the \
+             command again",
         )),
         (0, _) => Err(Fail::new(format!(
-            "the target has other or unreadable files under {taken} names: replace them with --overwrite, or name an empty directory"
+            "{taken} entries already exist in the target and are different or unreadable: replace \
+             them with --overwrite, or specify an empty directory"
         ))),
         _ => Err(Fail::new(format!(
-            "{failed} names are not restored whole: fix the causes above and repeat the command with --copy {}, or try another copy",
+            "{failed} entries were not fully restored: fix the errors above and run the command \
+             again with --copy {}, or try a different backup",
             copy.number
         ))),
     }

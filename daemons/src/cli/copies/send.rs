@@ -23,21 +23,22 @@ const BAR_PERIOD: Duration = Duration::from_millis(200);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The credential file that `mooseng export create --send` has written
+    /// Credential file created by `mooseng export create --send`
     #[arg(value_name = "CREDENTIAL")]
     export: PathBuf,
     #[command(flatten)]
     place: Place,
-    /// Send at most so many bytes a second, such as 10M
+    /// Maximum upload rate in bytes per second, such as 10M
     #[arg(long, value_name = "RATE")]
     limit: Option<String>,
-    /// `mooseng health` warns when the copy is older than this
+    /// Make `mooseng health` warn when the newest backup is older than this
     #[arg(long, value_name = "TIME", default_value = "2d")]
     alert_after: String,
-    /// Send all bytes again, and rely on nothing in the store
+    /// Create a full backup that reuses no data already in the repository
     #[arg(long)]
     full: bool,
-    /// Go on with a store that has the copies of another volume, which this one replaces
+    /// Take over a repository that contains backups of a different volume, which this volume
+    /// replaces
     #[arg(long)]
     take_over: bool,
 }
@@ -45,23 +46,29 @@ pub(crate) struct Args {
 pub(crate) fn run(common: &Common, args: &Args) -> Result<(), Fail> {
     let rate = |text: &String| {
         units::bytes(text)
-            .ok_or_else(|| Fail::usage(format!("--limit: `{text}` is no rate such as 10M")))
+            .ok_or_else(|| Fail::usage(format!(
+                "--limit: `{text}` is not a valid rate: use a value such as 10M"
+            )))
     };
     let bytes_per_second = args.limit.as_ref().map(rate).transpose()?.filter(|rate| *rate > 0);
     let age_max_ms = units::time_ms(&args.alert_after).filter(|ms| *ms > 0).ok_or_else(|| {
-        Fail::usage(format!("--alert-after: `{}` is no time such as 36h or 7d", args.alert_after))
+        Fail::usage(format!(
+            "--alert-after: `{}` is not a valid duration: use a value such as 36h or 7d",
+            args.alert_after
+        ))
     })?;
     // A second sender would harm no copy, but each would spoil the work of the other.
     let credential = File::open(&args.export);
     if credential.as_ref().is_ok_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock))) {
-        let why = "another `mooseng send` runs with this file: wait until it has ended, or give each store a copy of the file";
+        let why = "another `mooseng send` is using this credential: wait for it to finish, or use \
+            a separate copy of the file for each repository";
         return Err(Fail::at(&args.export, why));
     }
     super::wait(async {
         let (store, archive) = args.place.open().await?;
         if store.directory.as_ref().is_some_and(|it| mooseng_trees::is_on_mount(&it.path)) {
             eprintln!(
-                "mooseng: the store lies on a MooseNG mount, and is lost together with that cluster"
+                "mooseng: the repository is on a MooseNG mount and would be lost with that cluster"
             );
         }
         let options = Options {
@@ -121,7 +128,7 @@ fn tell(common: &Common, report: &Report, progress: &Progress) -> Result<(), Fai
         "damaged_objects": report.repaired.len(),
     });
     let text = format!(
-        "copy {} of volume {} is stored: {inodes} files and directories with {} of changes took {}",
+        "saved backup {} of volume {}: {inodes} files and directories, {} changed, {} stored",
         report.copy.number,
         out::plain(&volume),
         out::size(bytes),
@@ -130,26 +137,30 @@ fn tell(common: &Common, report: &Report, progress: &Progress) -> Result<(), Fai
     common.print(&value, &text);
     if report.has_walked {
         eprintln!(
-            "mooseng: the snapshot of the last copy was gone, or its list of files, so all files were compared"
+            "mooseng: the previous backup's snapshot or file list was missing, so all files were \
+             compared"
         );
     }
     report.repaired.iter().for_each(|loss| eprintln!("lost: {}", out::plain(&loss.to_string())));
     if !report.repaired.is_empty() {
         eprintln!(
-            "mooseng: the new copy does not need the lost objects; `mooseng receive --verify` shows what older copies lack"
+            "mooseng: the new backup does not depend on the lost objects; run `mooseng receive \
+             --verify` to see what is missing from older backups"
         );
     }
-    out::warn_of_silent("copy", &report.silent);
+    out::warn_of_silent("backup", &report.silent);
     for path in &report.lacking {
         eprintln!("unreadable: {}", out::path(path.as_os_str().as_bytes()));
     }
     match report.copy.lacking_files {
         0 if report.is_rolled_back => Err(Fail::new(
-            "the new copy is stored, but the store had lost the one before: check it with `mooseng receive --verify`",
+            "the new backup was saved, but the previous one is missing from the repository: check \
+             the repository with `mooseng receive --verify`",
         )),
         0 => Ok(()),
         count => Err(Fail::new(format!(
-            "the copy lacks bytes of {count} files, which the next `mooseng send` tries again: see `mooseng file at-risk`"
+            "the backup is missing data from {count} files, which the next `mooseng send` will \
+             retry: see `mooseng file at-risk`"
         ))),
     }
 }

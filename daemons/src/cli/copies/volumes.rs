@@ -45,7 +45,8 @@ impl Volumes {
         let target = std::path::absolute(target).map_err(|error| Fail::at(target, error))?;
         let above = target.ancestors().take(2).find(|path| path.exists());
         if !above.is_some_and(mooseng_trees::is_on_mount) {
-            let why = "--volumes needs a directory on a MooseNG mount, whose parent exists";
+            let why = "--volumes requires a target on a MooseNG mount, and its parent directory \
+                must exist";
             return Err(Fail::usage(format!("{}: {why}", target.display())));
         }
         let mut volumes = BTreeMap::new();
@@ -56,7 +57,8 @@ impl Volumes {
         }
         let Some(own) = volumes.get(&top) else {
             return Err(Fail::new(
-                "the copy has no settings, because its sender or the masters ran version 0.5.0: leave --volumes out",
+                "the backup contains no settings because `mooseng send` or the masters were \
+                 running version 0.5.0: omit --volumes",
             ));
         };
 
@@ -74,7 +76,7 @@ impl Volumes {
             // The masters must know the directories above it, which the mount may not have committed.
             mooseng_trees::sync(&target)?;
             let made = runtime.block_on(make_volume(&locator, &path, own));
-            made.map_err(|fail| io::Error::other(format!("it cannot become a volume: {fail}")))?;
+            made.map_err(|fail| io::Error::other(format!("cannot create the volume: {fail}")))?;
             dirs.lock().insert(dir.id, path.clone());
             Ok(true)
         });
@@ -105,7 +107,8 @@ impl Volumes {
                 } == *present;
                 if !is_alike {
                     eprintln!(
-                        "mooseng: the class {} stays as this cluster has it; in the copy it had the layout {}+{}",
+                        "mooseng: keeping this cluster's definition of class {}, which differs \
+                         from the backup; the backup has layout {}+{}",
                         out::plain(&present.name),
                         layout.data,
                         layout.parity
@@ -232,11 +235,11 @@ impl Report {
     /// Prints the part for people.
     pub fn print(&self) {
         say!(
-            "{} volumes have their storage classes, quotas and schedules again",
+            "restored the storage classes, quotas and schedules of {} volumes",
             self.volumes.len()
         );
         if !self.to_issue.is_empty() {
-            say!("a copy has no secrets, so these exports and access keys must be issued anew:");
+            say!("backups contain no secrets, so you must recreate these exports and access keys:");
             self.to_issue.iter().for_each(|command| say!("  {}", out::plain(command)));
         }
     }

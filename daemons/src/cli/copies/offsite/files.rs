@@ -30,7 +30,8 @@ impl Files<'_> {
             || !name.starts_with(|c: char| c.is_ascii_alphanumeric())
         {
             return Err(Fail::usage(format!(
-                "`{name}` cannot name a backup: use up to {NAME_BYTES_MAX} letters, digits, dots, hyphens and underscores, such as home"
+                "`{name}` is not a valid backup job name: use up to {NAME_BYTES_MAX} letters, \
+                 digits, dots, hyphens and underscores, such as home"
             )));
         }
         Ok(Files { name })
@@ -76,7 +77,8 @@ impl Files<'_> {
     pub fn install_key(&self, key: &Key) -> Result<(), Fail> {
         let path = self.key();
         if path.exists() && crate::cli::key::read(&path).is_ok_and(|old| old.text() != key.text()) {
-            let why = "the file has another key: move it to a safe place, or choose another name";
+            let why = "the file contains a different encryption key: move it to a safe place, or \
+                choose a different job name";
             return Err(Fail::at(&path, why));
         }
         self.install(&path, &key.text())

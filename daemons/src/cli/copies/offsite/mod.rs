@@ -15,27 +15,34 @@ use std::path::PathBuf;
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Schedule backups of a volume and their verification, and run the first backup; with a retention
-    /// flag also pruning. A repetition replaces the settings
+    /// Schedule off-site backups of a volume and run the first one
+    ///
+    /// Also schedules verification and, if you specify a retention flag, pruning. Running the
+    /// command again replaces the settings.
     Setup(Box<setup::Args>),
-    /// Stop the timers of a backup on this machine; the store and the key stay
+    /// Remove a backup job's timers from this machine
+    ///
+    /// The repository and the encryption key are kept.
     Remove {
-        /// The name that `offsite setup` was given
+        /// Name of the backup job, as given to `offsite setup`
         name: String,
     },
-    /// Tell the masters how a job has ended, for `mooseng health`; the systemd units run this
+    /// Report a job's result to the masters
+    ///
+    /// The systemd units run this command so that `mooseng health` can show failed jobs.
     Report {
-        /// The sender's credential
+        /// Credential file that the backup job uses
         #[arg(value_name = "CREDENTIAL")]
         export: PathBuf,
-        /// The store, as the job names it
+        /// Repository, as specified in the job
+        #[arg(value_name = "REPOSITORY")]
         store: String,
-        /// The job
+        /// Job to report on
         #[arg(value_enum)]
         job: Job,
-        /// `success`, or any other word for a failure
+        /// Result of the job: `success`, or any other word for a failure
         result: String,
-        /// What to name as the job's unit
+        /// Name of the systemd unit to include in the report
         #[arg(long)]
         unit: Option<String>,
     },
@@ -120,7 +127,7 @@ async fn remove(common: &Common, name: &str) -> Result<(), Fail> {
     systemd::check_machine()?;
     if !files.settings().exists() {
         let why =
-            "this machine has no backup of that name: see `systemctl list-timers 'mooseng-*'`";
+            "no such backup job on this machine: see `systemctl list-timers 'mooseng-*'`";
         return Err(Fail::at(&files.settings(), why));
     }
 
@@ -132,10 +139,14 @@ async fn remove(common: &Common, name: &str) -> Result<(), Fail> {
     systemd::control(&["daemon-reload"]).await?;
 
     let mut text =
-        format!("the timers of {name} are removed; its key stays in {}", files.key().display());
+        format!(
+            "removed the timers for {name}; its encryption key remains in {}",
+            files.key().display()
+        );
     if was_sender {
         text += &format!(
-            "\nto give the backup up, also run `mooseng export remove {}`, and delete the volume's snapshot whose name begins with send-",
+            "\nto retire this backup permanently, also run `mooseng export remove {}` and delete \
+             the volume's snapshot whose name starts with send-",
             setup::export_name(name)
         );
     }

@@ -27,30 +27,35 @@ const FOLDERS: [&str; 7] =
 #[derive(clap::Args)]
 #[command(group = clap::ArgGroup::new("jobs").required(true).multiple(true).args(RETENTION).arg("volume"))]
 pub(crate) struct Args {
-    /// A name for the backup's units and files on this machine, such as home
+    /// Name of the backup job, such as home; used for its systemd units and files on this machine
     name: String,
-    /// A directory, or s3://BUCKET/PREFIX with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION or
-    /// AWS_ENDPOINT_URL in the environment
+    /// Backup repository: a directory or s3://BUCKET/PREFIX; for S3, set AWS_ACCESS_KEY_ID,
+    /// AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL in the environment
+    #[arg(value_name = "REPOSITORY")]
     store: String,
-    /// The file with the store's key; for an empty store it is created if it is missing
+    /// Encryption key file for the repository; it is created if it does not exist and the
+    /// repository is empty
     #[arg(long, value_name = "FILE")]
     key: PathBuf,
-    /// The volume to back up, on a mount or as its path in the cluster; without it this machine only prunes
+    /// Volume to back up, as a path on a mount or from the cluster's root directory; if omitted,
+    /// this machine only prunes
     #[arg(long, value_name = "DIR")]
     volume: Option<PathBuf>,
-    /// The pause between two backups
+    /// Interval between the end of one backup and the start of the next
     #[arg(long, value_name = "TIME", default_value = "1h")]
     every: String,
-    /// When to read and verify the whole store: a calendar event of systemd, or `never`
+    /// When to read and verify the whole repository: a systemd calendar event, or `never`
     #[arg(long, value_name = "WHEN", default_value = "weekly")]
     verify: String,
-    /// Send at most so many bytes a second, such as 10M
+    /// Maximum upload rate in bytes per second, such as 10M
     #[arg(long, value_name = "RATE", requires = "volume")]
     limit: Option<String>,
-    /// `mooseng health` warns when the newest backup is older [default: three pauses, at least 1h]
+    /// Make `mooseng health` warn when the newest backup is older than this [default: three times
+    /// --every, at least 1h]
     #[arg(long, value_name = "TIME", requires = "volume")]
     alert_after: Option<String>,
-    /// Go on with a store that has the backups of another volume, which this one replaces
+    /// Take over a repository that contains backups of a different volume, which this volume
+    /// replaces
     #[arg(long, requires = "volume")]
     take_over: bool,
     #[command(flatten)]
@@ -64,7 +69,9 @@ pub fn export_name(name: &str) -> String {
 
 impl Args {
     fn time_ms(flag: &str, text: &str) -> Result<u64, Fail> {
-        let bad = || Fail::usage(format!("{flag}: `{text}` is no time such as 30m, 6h or 1d"));
+        let bad = || Fail::usage(format!(
+            "{flag}: `{text}` is not a valid duration: use a value such as 30m, 6h or 1d"
+        ));
         units::time_ms(text).filter(|ms| *ms >= 1000).ok_or_else(bad)
     }
 
@@ -76,7 +83,9 @@ impl Args {
         };
         let mut flags = format!("--alert-after {alert_ms}ms");
         if let Some(text) = &self.limit {
-            let bad = || Fail::usage(format!("--limit: `{text}` is no rate such as 10M"));
+            let bad = || Fail::usage(format!(
+                "--limit: `{text}` is not a valid rate: use a value such as 10M"
+            ));
             flags += &format!(" --limit {}", units::bytes(text).ok_or_else(bad)?);
         }
         Ok(flags)
@@ -93,7 +102,8 @@ impl Args {
         let checked = check.args(["calendar", "--", event]).stdin(Stdio::null()).output();
         if event.contains('\n') || !checked.is_ok_and(|output| output.status.success()) {
             return Err(Fail::usage(format!(
-                "--verify: `{event}` is no calendar event such as daily, weekly, monthly or \"Sun 03:00\""
+                "--verify: `{event}` is not a valid calendar event: use a value such as daily, \
+                 weekly, monthly or \"Sun 03:00\""
             )));
         }
         Ok(Some(event))
@@ -108,14 +118,15 @@ pub async fn run(common: &Common, args: &Args) -> Result<(), Fail> {
     let retention = args.retention.flags().join(" ");
     if args.volume.is_none() && retention.is_empty() {
         return Err(Fail::usage(
-            "name --volume, or a retention that keeps something, such as --daily 14",
+            "specify --volume, or a retention flag above 0, such as --daily 14",
         ));
     }
     systemd::check_machine()?;
     let verification = args.verification()?;
     if args.volume.is_none() && files.credential().exists() {
         return Err(Fail::usage(format!(
-            "this machine sends the backup {name}: add --volume to keep that, or run `mooseng offsite remove {name}` first"
+            "this machine already runs the backup job {name}: add --volume to keep it, or run \
+             `mooseng offsite remove {name}` first"
         )));
     }
 
@@ -159,9 +170,10 @@ pub async fn run(common: &Common, args: &Args) -> Result<(), Fail> {
     let first = if args.volume.is_some() { Job::Send } else { Job::Prune };
     run_now(common, &first.unit(name, "service"))?;
     let mut text =
-        format!("{name} is set up, and its first run has succeeded: {}", enabled.join(", "));
+        format!("set up {name}, and its first run succeeded: {}", enabled.join(", "));
     if retention.is_empty() {
-        text += "\nnothing prunes the store; add a retention such as --daily 14, here or on another machine";
+        text += "\nold backups will not be pruned; add a retention flag such as --daily 14, here \
+            or on another machine";
     }
     common.print(&json!({ "name": name, "store": store.place, "timers": enabled }), &text);
     Ok(())
@@ -212,7 +224,8 @@ async fn issue_credential(
         }
         Some(old) if !old.send || old.volume != target.snapshots(None).await?.volume => {
             return Err(Fail::new(format!(
-                "the export {export} of volume {} is in the way: choose another name, or run `mooseng export remove {export}`",
+                "a conflicting export {export} already exists for volume {}: choose a different \
+                 job name, or run `mooseng export remove {export}`",
                 old.volume
             )));
         }
@@ -272,7 +285,7 @@ fn take_over(common: &Common, files: &Files, store: &Outside, flags: &str) -> Re
     match send.status().map_err(|error| Fail::at(&program, error))?.success() {
         true => Ok(()),
         false => Err(Fail::new(
-            "the first backup has failed: fix the cause above, and repeat the command",
+            "the first backup failed: fix the error above and run the command again",
         )),
     }
 }
@@ -305,7 +318,7 @@ async fn schedule(
 /// Runs a unit to its end, which for a first backup may take days.
 fn run_now(common: &Common, unit: &str) -> Result<(), Fail> {
     if !common.json {
-        say!("running {unit}; it goes on in the background if you press Ctrl-C");
+        say!("running {unit}; it continues in the background if you press Ctrl-C");
     }
     let started = Command::new("systemctl").args(["start", unit]).stdin(Stdio::null()).output();
     if started.is_ok_and(|output| output.status.success()) {
@@ -313,5 +326,5 @@ fn run_now(common: &Common, unit: &str) -> Result<(), Fail> {
     }
 
     let said = systemd::last_error(unit).unwrap_or_else(|| format!("see `journalctl -u {unit}`"));
-    Err(Fail::new(format!("{unit} has failed, and its timer will try again: {said}")))
+    Err(Fail::new(format!("{unit} failed, and its timer will retry it: {said}")))
 }

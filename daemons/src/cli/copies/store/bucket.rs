@@ -41,7 +41,9 @@ impl Bucket {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
         if bucket.is_empty() || !bucket.chars().all(is_plain) {
             return Err(Fail::usage(
-                "a store is named s3://BUCKET/PREFIX; the server's address goes into AWS_ENDPOINT_URL, and its keys into AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+                "an S3 location must have the form s3://BUCKET/PREFIX; set the server's address in \
+                 AWS_ENDPOINT_URL, and the access key in AWS_ACCESS_KEY_ID and \
+                 AWS_SECRET_ACCESS_KEY",
             ));
         }
 
@@ -93,14 +95,14 @@ fn builder(bucket: &str) -> Result<AmazonS3Builder, String> {
     let get = |setting| builder.get_config_value(&setting).filter(|value| !value.is_empty());
     // Without keys the crate would ask the metadata service of a cloud for some.
     if get(Setting::AccessKeyId).is_none() || get(Setting::SecretAccessKey).is_none() {
-        return Err("the store needs keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".into());
+        return Err("no S3 access key: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".into());
     }
     if let Some(endpoint) = get(Setting::S3Endpoint).or(get(Setting::Endpoint)) {
         let endpoint =
             if endpoint.contains("://") { endpoint } else { format!("https://{endpoint}") };
         let uri = endpoint.parse::<hyper::Uri>();
         if !uri.is_ok_and(|it| matches!(it.scheme_str(), Some("http" | "https"))) {
-            return Err("AWS_ENDPOINT_URL is no address such as https://HOST:PORT".into());
+            return Err("AWS_ENDPOINT_URL is not a valid URL: use https://HOST:PORT".into());
         }
         // The objects are encrypted and authenticated, so plain HTTP reveals only their names.
         builder = builder.with_allow_http(true).with_config(Setting::S3Endpoint, endpoint);
@@ -159,7 +161,7 @@ fn lacks_conditions(error: &Error) -> bool {
 pub(in crate::cli::copies) fn failure(error: &Error) -> Failure {
     let refusal = Refusal::of(error);
     let other = |remedy| Failure::Other(refusal.with(remedy));
-    let check = "check the store and the way to it, and repeat the command";
+    let check = "check the S3 server and the network connection, then run the command again";
     let transport = causes(error).find_map(|cause| cause.downcast_ref::<HttpError>());
     match (refusal.element("Code").unwrap_or_default(), refusal.status()) {
         ("NoSuchBucket", _) => other("create the bucket, or check its name"),
@@ -172,26 +174,27 @@ pub(in crate::cli::copies) fn failure(error: &Error) -> Failure {
         (code, status)
             if code.contains("Full") || code.contains("Quota") || status == Some(507) =>
         {
-            Failure::Full(refusal.with("make room there"))
+            Failure::Full(refusal.with("free up space in the bucket"))
         }
-        ("RequestTimeTooSkewed", _) => other("set this machine's clock"),
+        ("RequestTimeTooSkewed", _) => other("correct this machine's clock"),
         ("InvalidAccessKeyId" | "SignatureDoesNotMatch" | "ExpiredToken", _) => {
             other("check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
         }
         ("AuthorizationHeaderMalformed" | "PermanentRedirect", _) => {
-            other("set AWS_REGION to that of the bucket")
+            other("set AWS_REGION to the bucket's region")
         }
         ("InvalidObjectState", _) => {
             Failure::Withheld(refusal.with("restore the object from the provider's archive"))
         }
-        (_, Some(403)) => Failure::Withheld(refusal.with("check the permissions in the store")),
+        (_, Some(403)) => Failure::Withheld(refusal.with("check the bucket's permissions")),
         // The object has become shorter than it was listed.
         (_, Some(416)) => Failure::Unreadable(refusal.with(check)),
         (_, Some(501 | 505)) => other(check),
         ("RequestTimeout" | "IncompleteBody" | "SlowDown" | "InternalError", _)
         | (_, Some(408 | 429 | 500..)) => Failure::Busy(refusal.with(check)),
         (_, None) if refusal.text.contains("invalid peer certificate") => other(
-            "name the server's certificate, or that of its authority, in AWS_CA_BUNDLE; it must be valid for the host in AWS_ENDPOINT_URL",
+            "set AWS_CA_BUNDLE to the server's certificate or its CA certificate; the server's \
+             certificate must be valid for the host in AWS_ENDPOINT_URL",
         ),
         _ if transport.is_some_and(|it| it.kind() != HttpErrorKind::InvalidRequest) => {
             Failure::Unreachable(refusal.with(check))

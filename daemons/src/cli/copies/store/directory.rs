@@ -166,8 +166,10 @@ fn failure(error: &io::Error) -> Failure {
     match error.kind() {
         NotFound => Failure::Missing,
         AlreadyExists => Failure::Exists,
-        StorageFull | QuotaExceeded => Failure::Full(with("make room there")),
-        PermissionDenied => Failure::Withheld(with("check the permissions in the store")),
+        StorageFull | QuotaExceeded => {
+            Failure::Full(with("free up space on the repository's disk"))
+        }
+        PermissionDenied => Failure::Withheld(with("check the repository's permissions")),
         TimedOut
         | StaleNetworkFileHandle
         | HostUnreachable
@@ -175,9 +177,9 @@ fn failure(error: &io::Error) -> Failure {
         | NetworkDown
         | NotConnected
         | ConnectionReset
-        | ConnectionAborted => Failure::Unreachable(with("check the way to the store")),
-        _ if is_bad_medium(error) => Failure::Unreadable(with("check the store's disk")),
-        _ => Failure::Other(with("check the store, and repeat the command")),
+        | ConnectionAborted => Failure::Unreachable(with("check the connection to the repository")),
+        _ if is_bad_medium(error) => Failure::Unreadable(with("check the repository's disk")),
+        _ => Failure::Other(with("check the repository and run the command again")),
     }
 }
 
@@ -202,7 +204,7 @@ impl Store for Directory {
         let (dir, folder, after) = (self.clone(), folder.to_owned(), after.to_owned());
         let listed = seam::blocking(move || dir.list(&folder, &after)).await;
         listed.map_err(|error| match failure(&error) {
-            Failure::Missing => Failure::Other(format!("{error}; mount the store's disk")),
+            Failure::Missing => Failure::Other(format!("{error}; mount the repository's disk")),
             other => other,
         })
     }

@@ -54,7 +54,7 @@ fn broken(error: reqwest::Error) -> HttpError {
 }
 
 fn silent() -> HttpError {
-    let error = io::Error::new(io::ErrorKind::TimedOut, "the store does not answer");
+    let error = io::Error::new(io::ErrorKind::TimedOut, "the S3 server is not responding");
     HttpError::new(HttpErrorKind::Timeout, error)
 }
 

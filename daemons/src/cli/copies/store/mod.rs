@@ -36,14 +36,15 @@ impl Outside {
                 Ok(Outside { objects: retrying(bucket, &place), directory: None, place })
             }
             Some(_) => Err(Fail::usage(
-                "a store is a directory or s3://BUCKET/PREFIX; the address of an S3 server goes into AWS_ENDPOINT_URL",
+                "a repository must be a directory or s3://BUCKET/PREFIX; set the S3 server's \
+                 address in AWS_ENDPOINT_URL",
             )),
         }
     }
 
     fn directory(path: &Path) -> Result<Outside, Fail> {
         let directory = Directory::open(path).map_err(|error| {
-            let remedy = "name a directory that exists, or s3://BUCKET/PREFIX";
+            let remedy = "specify an existing directory or s3://BUCKET/PREFIX";
             Fail::usage(format!("{}: {error}; {remedy}", path.display()))
         })?;
         let place = directory.path.to_string_lossy().into_owned();

@@ -18,7 +18,7 @@ pub fn client_config() -> Result<ClientConfig, String> {
         let found: Result<Vec<_>, _> =
             CertificateDer::pem_file_iter(&path).and_then(Iterator::collect);
         trusted.extend(found.map_err(|error| {
-            format!("AWS_CA_BUNDLE: {}: {error}; name a file with PEM certificates", path.display())
+            format!("AWS_CA_BUNDLE: {}: {error}; specify a PEM certificate file", path.display())
         })?);
     }
 
