@@ -44,66 +44,66 @@ macro_rules! checks {
 }
 
 checks! {
-    entry_failed, Critical, "A master cannot apply an entry of the log, and has stopped serving.";
-    master_corrupt, Critical, "The tables of a master are corrupt, and not repaired yet.";
-    masters_disagree, Critical, "The tables of masters differ, and no majority agrees.";
-    no_leader, Critical, "No master leads, so all mounts wait.";
-    chunks_unreadable, Critical, "Chunks have too few replicas on servers that answer.";
-    too_few_servers, Critical, "Too few chunkservers serve for new files of the default class.";
-    disks_full, Critical, "The chunkservers have no room for new files of the default class.";
-    master_disk_full, Critical, "The disk of a master is nearly full.";
-    restoring, Critical, "The cluster is being restored from a backup, so mounts can only read.";
-    master_silent, Warning, "A master does not answer.";
-    master_isolated, Warning, "Chunkservers or mounts reach other masters, but not this one.";
-    master_drops_packets, Warning, "Only small packets pass between a master and the others.";
-    master_disk_slow, Warning, "A master's disk syncs much more slowly than another's, or needs more than 150 ms.";
-    master_out_of_files, Warning, "A master has no file descriptor for a log segment.";
-    master_behind, Warning, "A master answers, but lacks much of the log.";
-    master_far, Warning, "A voter is too far from the leader for the configured times.";
-    region_silent, Warning, "All chunkservers of a region are silent.";
-    rack_silent, Warning, "All chunkservers with another label, such as a rack, are silent.";
-    server_silent, Warning, "A chunkserver sends no heartbeats, and is not in maintenance.";
-    server_dead, Warning, "A chunkserver was declared dead, and is not removed.";
-    class_too_wide, Warning, "Too few chunkservers serve for the layout of a class.";
-    disk_failed, Warning, "A disk of a chunkserver has failed, is missing or does not answer.";
-    disk_ailing, Warning, "A disk still takes writes, but has damaged many replicas.";
-    disk_slow, Warning, "A disk has needed more than half a second for each of several probes.";
-    disk_out_of_inodes, Warning, "The file system of a disk has no inodes left for new replicas.";
-    server_full, Warning, "No disk of a chunkserver has room for new replicas.";
-    kind_full, Warning, "Too few chunkservers have room on the kind of disk that a class wants.";
-    drain_stuck, Warning, "A drain finds no room for its replicas.";
-    label_lost, Warning, "A chunkserver has restarted without a label that others still have.";
-    server_slow, Warning, "A chunkserver makes most writes take twice as long as the others do.";
-    wrong_clock, Warning, "The clock of a master or chunkserver is far from those of the others.";
-    space_low, Warning, "Less than a tenth of the chunkservers' disks is free.";
-    history_gives_way, Warning, "Disks are so full that the trash and automatic snapshots are being deleted.";
-    quota_nearly_used, Warning, "A volume has used nine tenths of its quota.";
-    one_rack, Warning, "All chunkservers have the same label rack=.";
-    label_misread, Warning, "A label counts otherwise than it was meant, or differs from another one only in case.";
-    chunks_under_replicated, Warning, "Readable chunks lack replicas.";
-    chunks_below_policy, Warning, "Chunks crowd a failure domain, or lie in the wrong region.";
-    copies_late, Warning, "The copies in a region are behind by more than two minutes.";
-    writes_lost, Warning, "A mount has lost written bytes while no program could be told.";
-    files_rescued, Warning, "A mount could not store files in their place, and rescues them to another directory.";
-    backup_missing, Warning, "The Helm chart runs the cluster, and no backup has been made.";
-    backup_old, Warning, "Freeing is delayed for backups, and the newest backup is older than that delay.";
-    backup_lacks_bytes, Warning, "Nearly full disks have freed bytes that the newest backup needs.";
-    copy_old, Warning, "The copy of a volume in a store is older than its sender has promised, and its snapshot keeps space.";
-    copy_lacks_files, Warning, "The newest copy of a volume in a store lacks bytes that could not be read.";
-    copy_missing, Warning, "An export for off-site backups exists, but its volume has none.";
-    copy_job_failed, Warning, "The last scheduled backup, verification or pruning of a store has failed.";
-    disk_in_clear, Warning, "Encryption is required, and a daemon's directory is not known to be encrypted.";
-    open_to_all, Warning, "The cluster answers processes that have no credential.";
-    not_counted, Unknown, "A new leader does not know the state of all chunkservers and chunks yet.";
-    one_replica, Note, "Chunkservers run on several hosts, but files of the default class have only one replica.";
-    disk_unprobed, Note, "Chunkservers of an older version, or with probes turned off, do not probe their disks.";
+    entry_failed, Critical, "A master cannot apply a Raft log entry and has stopped serving.";
+    master_corrupt, Critical, "A master's metadata is corrupt and has not been repaired yet.";
+    masters_disagree, Critical, "The masters' metadata has diverged, and no quorum agrees on one version.";
+    no_leader, Critical, "The masters have no leader, so all clients are blocked.";
+    chunks_unreadable, Critical, "Some chunks are unreadable because too few of their replicas are on reachable chunkservers.";
+    too_few_servers, Critical, "Too few chunkservers are available to store new files in the default class.";
+    disks_full, Critical, "The chunkservers have no free space for new files in the default class.";
+    master_disk_full, Critical, "A master's disk is nearly full.";
+    restoring, Critical, "The cluster is being restored from a metadata backup and is read-only.";
+    master_silent, Warning, "A master is not responding.";
+    master_isolated, Warning, "Some chunkservers or clients cannot reach one master, although they can reach the others.";
+    master_drops_packets, Warning, "Large packets are being dropped between one master and the others.";
+    master_disk_slow, Warning, "A master's disk takes more than 150 ms to sync, or is much slower than another master's disk.";
+    master_out_of_files, Warning, "A master has run out of file descriptors for log segments.";
+    master_behind, Warning, "A master is reachable, but lags far behind the leader's log.";
+    master_far, Warning, "The round-trip time between a voter and the leader is too high for the configured timeouts.";
+    region_silent, Warning, "All chunkservers in a region are unreachable.";
+    rack_silent, Warning, "All chunkservers that share a rack, or another label apart from the region, are unreachable.";
+    server_silent, Warning, "A chunkserver has stopped sending heartbeats and is not in maintenance.";
+    server_dead, Warning, "A chunkserver was declared dead and has not been removed.";
+    class_too_wide, Warning, "Too few chunkservers are available for a storage class's layout.";
+    disk_failed, Warning, "A chunkserver disk has failed, is missing or is not responding.";
+    disk_ailing, Warning, "A disk is failing: it still accepts writes, but many of its replicas were damaged.";
+    disk_slow, Warning, "A disk took more than half a second to complete each of several probes.";
+    disk_out_of_inodes, Warning, "A disk's filesystem has no inodes left for new replicas.";
+    server_full, Warning, "A chunkserver has no free space for new replicas on any of its disks.";
+    kind_full, Warning, "Too few chunkservers have free space on the device class that a storage class specifies.";
+    drain_stuck, Warning, "A drain is stalled because there is no free space for its replicas.";
+    label_lost, Warning, "A chunkserver restarted without a label that other chunkservers still have.";
+    server_slow, Warning, "A chunkserver takes twice as long as the others for most writes.";
+    wrong_clock, Warning, "A master's or chunkserver's clock is out of sync with the rest of the cluster.";
+    space_low, Warning, "Less than 10% of the chunkservers' disk space is free.";
+    history_gives_way, Warning, "Disks are nearly full, so the trash and automatic snapshots are being deleted to free space.";
+    quota_nearly_used, Warning, "A volume has used at least 90% of its quota.";
+    one_rack, Warning, "All chunkservers have the same rack label.";
+    label_misread, Warning, "A label is probably mistyped, or differs from another label only in case.";
+    chunks_under_replicated, Warning, "Some chunks are missing replicas, but are still readable.";
+    chunks_below_policy, Warning, "Some chunks have too many replicas in one failure domain, or are stored in the wrong region.";
+    copies_late, Warning, "The replication lag to a region exceeds two minutes.";
+    writes_lost, Warning, "A client lost written data and could not report the error to any application.";
+    files_rescued, Warning, "A client could not write files to their original location and is saving them to a rescue directory.";
+    backup_missing, Warning, "The cluster is deployed with the Helm chart and has no metadata backup.";
+    backup_old, Warning, "The newest metadata backup is older than the retention time for deleted data.";
+    backup_lacks_bytes, Warning, "Data that the newest metadata backup needs was freed early because disks were nearly full.";
+    copy_old, Warning, "A volume's off-site backup is older than its configured maximum age, and its snapshot is holding on to space.";
+    copy_lacks_files, Warning, "A volume's newest off-site backup is incomplete because some data could not be read.";
+    copy_missing, Warning, "An export for off-site backups exists, but its volume has no off-site backup.";
+    copy_job_failed, Warning, "The last scheduled backup, verification or pruning job for a repository failed.";
+    disk_in_clear, Warning, "Encryption at rest is required, but a daemon's data directory is not known to be encrypted.";
+    open_to_all, Warning, "The cluster accepts unauthenticated clients.";
+    not_counted, Unknown, "A newly elected leader does not yet know the state of all chunkservers and chunks.";
+    one_replica, Note, "Chunkservers run on several hosts, but files in the default class have only one replica.";
+    disk_unprobed, Note, "Some chunkservers do not probe their disks, because they run an older version or have probes disabled.";
     server_starting, Note, "A chunkserver is opening its disks.";
     server_draining, Note, "A chunkserver is being drained.";
-    disk_draining, Note, "A disk of a chunkserver is being drained.";
+    disk_draining, Note, "A chunkserver disk is being drained.";
     server_maintained, Note, "A chunkserver is in maintenance.";
-    master_without_vote, Note, "A master has joined, and has no vote.";
-    master_repaired, Note, "A master has repaired its tables in the last day.";
-    upgrade_held, Note, "An administrator holds the upgrade, so that it can be rolled back.";
+    master_without_vote, Note, "A master has joined, but is not a voter yet.";
+    master_repaired, Note, "A master repaired its metadata in the last 24 hours.";
+    upgrade_held, Note, "An administrator put the upgrade on hold so that it can be rolled back.";
     mixed_versions, Note, "Masters and chunkservers run different versions.";
 }
 
@@ -178,18 +178,21 @@ fn no_leader(status: &StatusReply, limits: &Limits) -> Vec<Found> {
     let answer = voters().filter(|master| master.answers).count();
     let is_slow = !master_disk_slow(status, limits).is_empty();
     let remedy = if answer * 2 > all && is_slow {
-        "the masters' disks are slow, and an election takes about six of their syncs"
+        "the masters' disks are slow, and an election takes about six disk syncs"
     } else if answer * 2 > all {
-        "an election takes seconds; if this lasts, check the network between the masters and their logs"
+        "an election normally takes a few seconds; if this persists, check the masters' logs and \
+         the network between them"
     } else if limits.is_in_chart {
-        "start the missing masters; only if their volumes are gone for good, see `recovery` in the chart's values"
+        "start the missing masters; only if their volumes are permanently lost, see `recovery` in \
+         the chart's values"
     } else {
-        "start the missing masters; only if they are gone for good, see `mooseng setup --alone` or `mooseng-master --alone`"
+        "start the missing masters; only if they are permanently lost, force quorum with `mooseng \
+         setup --alone` or `mooseng-master --alone`"
     };
     // A leader answers for a moment after it has lost its majority.
     whole(
         status.leader == 0 || answer * 2 <= all,
-        format!("no master leads, and {answer} of {all} voters answer"),
+        format!("there is no leader; {answer} of {all} voters are reachable"),
         remedy,
     )
 }
@@ -199,16 +202,16 @@ fn master_silent(status: &StatusReply, _: &Limits) -> Vec<Found> {
         let remedy =
             format!("start it, or replace it and run `mooseng master remove m{}`", master.node);
         guard!(SILENT_MASTER_NOT_NAMED, !master.answers)
-            .then(|| ("does not answer".to_owned(), remedy))
+            .then(|| ("is not responding".to_owned(), remedy))
     })
 }
 
 fn master_behind(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_masters(status, |master| {
         let lacks = status.applied_index.saturating_sub(master.last_index);
-        let remedy = "if the number does not fall, check its disk, its link and its log".to_owned();
+        let remedy = "if the lag does not shrink, check its disk, network and log".to_owned();
         let is_behind = master.answers && master.last_index > 0 && lacks > BEHIND_ENTRIES;
-        is_behind.then(|| (format!("lacks {lacks} entries of the log"), remedy))
+        is_behind.then(|| (format!("is {lacks} log entries behind"), remedy))
     })
 }
 
@@ -219,7 +222,7 @@ fn master_disk_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
         voters().filter(|it| it.answers && !it.disk_full).count() * 2 > voters().count();
     let found = |master: &pb::MasterStatus| {
         let node = master.node;
-        let when = if master.leader || !has_quorum { "" } else { "if it must lead, " };
+        let when = if master.leader || !has_quorum { "" } else { "if it has to become the leader, " };
         let remedy = format!("{when}new files and writes fail with ENOSPC until space is freed");
         [format!("m{node}"), format!("the disk of master m{node} is nearly full"), remedy]
     };
@@ -234,10 +237,10 @@ fn master_far(status: &StatusReply, limits: &Limits) -> Vec<Found> {
         let ms = farthest.round_trip_us / 1000;
         let [heartbeat, least, most] = [2, 6, 12].map(|trips| ms * trips);
         let remedy = format!(
-            "on all masters set heartbeat_ms = {heartbeat}, election_min_ms = {least} and \
+            "on all masters, set heartbeat_ms = {heartbeat}, election_min_ms = {least} and \
              election_max_ms = {most} in [limits]"
         );
-        let text = format!("a round trip to master m{node} takes {ms} ms");
+        let text = format!("the round-trip time to master m{node} is {ms} ms");
         (u128::from(ms) * 5 > limits.election_max.as_millis())
             .then(|| [format!("m{node}"), text, remedy])
     });
@@ -247,7 +250,7 @@ fn master_far(status: &StatusReply, limits: &Limits) -> Vec<Found> {
 fn master_without_vote(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_masters(status, |master| {
         let remedy = format!("run `mooseng master add {}`", master.address);
-        (!master.voter && !master.observer).then(|| ("has no vote".to_owned(), remedy))
+        (!master.voter && !master.observer).then(|| ("is not a voter".to_owned(), remedy))
     })
 }
 
@@ -264,7 +267,7 @@ fn wrong_clock(status: &StatusReply, limits: &Limits) -> Vec<Found> {
         let way = if ahead_ms? > median { "ahead" } else { "behind" };
         let text = format!("has a clock that is {} {way}", span(off));
         (u128::from(off) > limits.clock_off_max.as_millis())
-            .then(|| (text, "run NTP on its machine".to_owned()))
+            .then(|| (text, "run NTP on its host".to_owned()))
     };
     let masters = of_masters(status, |master| found(master.clock_ahead_ms));
     [masters, of_servers(status, |server| found(of_server(server)))].concat()
@@ -273,11 +276,11 @@ fn wrong_clock(status: &StatusReply, limits: &Limits) -> Vec<Found> {
 fn open_to_all(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let (text, remedy) = if status.has_identity {
         (
-            "the cluster answers every process",
-            "upgrade the processes that are in clear, and run `mooseng ca enforce`",
+            "the cluster accepts unauthenticated clients",
+            "upgrade the processes that still connect in plaintext, then run `mooseng ca enforce`",
         )
     } else {
-        ("the cluster has no identity yet and answers every process", "run `mooseng ca create`")
+        ("the cluster has no certificate authority yet and accepts unauthenticated clients", "run `mooseng ca create`")
     };
     whole(!status.enforced, text.to_owned(), remedy)
 }
@@ -291,7 +294,7 @@ fn mixed_versions(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let all = Vec::from_iter(named.collect::<BTreeSet<&str>>());
     whole(
         all.len() > 1,
-        format!("the daemons run these versions: {}", all.join(", ")),
+        format!("the daemons run different versions: {}", all.join(", ")),
         "finish the upgrade",
     )
 }
@@ -337,17 +340,18 @@ fn server_silent(status: &StatusReply, limits: &Limits) -> Vec<Found> {
     of_servers(status, |server| {
         let dead = span(limits.server_dead.as_millis() as u64);
         let remedy = format!(
-            "start it, or check its network; a server that is silent for {dead} counts as dead"
+            "start it, or check its network; a chunkserver is considered dead after {dead} without \
+             a heartbeat"
         );
         (is_missed(server) && is_in_use(server))
-            .then(|| (format!("is silent for {}", span(server.silent_ms)), remedy))
+            .then(|| (format!("has been unreachable for {}", span(server.silent_ms)), remedy))
     })
 }
 
 fn server_dead(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_servers(status, |server| {
         let remedy = format!(
-            "start it, or run `mooseng chunkserver remove s{}` if it is gone for good",
+            "start it, or run `mooseng chunkserver remove s{}` if it is permanently lost",
             server.server
         );
         (server.state() == ServerState::Dead).then(|| ("is dead".to_owned(), remedy))
@@ -386,17 +390,18 @@ fn silent_labels(status: &StatusReply, are_regions: bool) -> Vec<(String, usize)
 fn region_silent(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let found = |(region, _): (String, usize)| {
         let remedy = format!(
-            "check its link and its power; if it is gone, run `mooseng region lost {region}`"
+            "check the region's network and power; if it is permanently lost, run `mooseng region \
+             lost {region}`"
         );
-        [region.clone(), format!("all chunkservers of region {region} are silent"), remedy]
+        [region.clone(), format!("all chunkservers in region {region} are unreachable"), remedy]
     };
     silent_labels(status, true).into_iter().map(found).collect()
 }
 
 fn rack_silent(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let found = |(label, count): (String, usize)| {
-        let text = format!("all {count} chunkservers with {label} are silent");
-        [label, text, "check the power and the switch that they share".to_owned()]
+        let text = format!("all {count} chunkservers with {label} are unreachable");
+        [label, text, "check their shared power supply and network switch".to_owned()]
     };
     silent_labels(status, false).into_iter().map(found).collect()
 }
@@ -415,12 +420,13 @@ fn one_rack(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let Some(Some((_, label))) = racks.first() else { return Vec::new() };
     let is_one = racks.len() > 1 && racks.iter().all(|rack| *rack == racks[0]);
     let text = format!(
-        "all chunkservers have the label {label}, so no file survives the loss of that rack"
+        "all chunkservers have the label {label}, so no file would survive the loss of that rack"
     );
     whole(
         is_one,
         text,
-        "correct the labels, or add servers elsewhere; if one rack is intended, leave the label out",
+        "correct the labels, or add chunkservers in another rack; if you intend to use a single \
+         rack, remove the label",
     )
 }
 
@@ -434,16 +440,16 @@ fn label_misread(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let found = |(daemon, label): (String, String)| {
         let first = spellings.entry(label.to_lowercase()).or_insert_with(|| label.clone());
         let (fault, right) = if labels::is_misread(&label) {
-            ("is not read as it was meant", labels::meant(&label))
+            ("is probably mistyped", labels::meant(&label))
         } else if *first != label {
-            ("differs from another one only in case, and counts apart", vec![first.clone()])
+            ("differs from another label only in case, and is treated as a separate label", vec![first.clone()])
         } else {
             return None;
         };
-        let remedy = format!("restart {daemon} with {right:?}; bytes may then move");
+        let remedy = format!("restart {daemon} with {right:?}; this may cause data to move");
         Some([
             format!("{daemon} {label}"),
-            format!("the label {label:?} of {daemon} {fault}"),
+            format!("the label {label:?} on {daemon} {fault}"),
             remedy,
         ])
     };
@@ -453,10 +459,10 @@ fn label_misread(status: &StatusReply, _: &Limits) -> Vec<Found> {
 fn server_slow(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_servers(status, |server| {
         let remedy = format!(
-            "check its disks and its link, or run `mooseng chunkserver drain s{}`",
+            "check its disks and network, or run `mooseng chunkserver drain s{}`",
             server.server
         );
-        let text = format!("delays most writes, by {} ms each", server.delay_us / 1000);
+        let text = format!("adds {} ms of latency to most writes", server.delay_us / 1000);
         (server.alive && server.delay_us > 0).then_some((text, remedy))
     })
 }
@@ -465,14 +471,14 @@ fn server_starting(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_servers(status, |server| {
         server
             .starting
-            .then(|| ("is opening its disks".to_owned(), "that can take minutes".to_owned()))
+            .then(|| ("is opening its disks".to_owned(), "this can take several minutes".to_owned()))
     })
 }
 
 fn server_maintained(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_servers(status, |server| {
-        let remedy = format!("`mooseng chunkserver maintain s{} --end` ends that", server.server);
-        let text = format!("is in maintenance for {} more", span(server.maintenance_ms));
+        let remedy = format!("to end maintenance early, run `mooseng chunkserver maintain s{} --end`", server.server);
+        let text = format!("is in maintenance for another {}", span(server.maintenance_ms));
         (server.maintenance_ms > 0).then_some((text, remedy))
     })
 }
@@ -504,7 +510,7 @@ fn servers_for_any_write(status: &StatusReply) -> (usize, usize) {
 
 fn too_few_servers(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let (have, needed) = servers_for_any_write(status);
-    let text = format!("new files need {needed} chunkservers, and {have} can take data");
+    let text = format!("too few chunkservers for new files: {needed} needed, {have} available");
     whole(has_heard_all(status) && have < needed, text, "start or add chunkservers")
 }
 
@@ -515,12 +521,12 @@ fn one_replica(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let convert = "run `mooseng class set --existing MOUNTPOINT default`";
     let (text, remedy) = match status.default_layout {
         Some(layout) if layout.parity == 0 => (
-            "new and old files have only one replica, so a lost disk loses them",
-            format!("run `mooseng class create default 1+1`, restart the mounts, and {convert}"),
+            "new and existing files have only one replica, so a single disk failure loses data",
+            format!("run `mooseng class create default 1+1`, restart the mounts, then {convert}"),
         ),
         _ if status.has_single_copies => (
-            "old files still have only one replica, so a lost disk loses them",
-            format!("{convert}, and wait for the conversion"),
+            "existing files still have only one replica, so a single disk failure loses data",
+            format!("{convert}, and wait for the conversion to finish"),
         ),
         _ => return Vec::new(),
     };
@@ -530,9 +536,9 @@ fn one_replica(status: &StatusReply, _: &Limits) -> Vec<Found> {
 fn class_too_wide(status: &StatusReply, limits: &Limits) -> Vec<Found> {
     let found = |(name, layout): (&str, Option<pb::Layout>)| {
         let (have, needed) = servers_for_files(status, layout);
-        let fate = if have < servers_for_copies(layout) { "wait" } else { "are stored as copies" };
+        let fate = if have < servers_for_copies(layout) { "are blocked" } else { "fall back to replication" };
         let text = format!(
-            "writes of class {name} {fate}: they need {needed} chunkservers, and {have} can take data"
+            "writes to class {name} {fate}: {needed} chunkservers needed, {have} available"
         );
         (have < needed).then(|| [name.to_owned(), text, "start or add chunkservers".to_owned()])
     };
@@ -550,13 +556,16 @@ fn way_to_room(status: &StatusReply) -> String {
     let snapshots = (history.snapshots > 0).then_some("delete snapshots (`mooseng snapshot list`)");
     match Vec::from_iter(trash.into_iter().chain(snapshots)).join(" and ") {
         none if none.is_empty() => "remove files, or add disks".to_owned(),
-        ways => format!("remove files, or add disks; to free the space of removed files, {ways}"),
+        ways => format!(
+            "remove files, or add disks; to reclaim the space used by removed files, {ways}"
+        ),
     }
 }
 
 fn disks_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let (have, needed) = servers_for_any_write(status);
-    let text = "the chunkservers have no room for new files: writes fail with ENOSPC".to_owned();
+    let text = "the chunkservers have no free space for new files: writes fail \
+                with ENOSPC".to_owned();
     whole(
         has_heard_all(status) && have >= needed && status.free_bytes == 0,
         text,
@@ -573,29 +582,32 @@ fn space_low(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let (free, all): (u128, u128) = disks.filter(|disk| !disk.failed).fold((0, 0), sums);
     let percent = (free * 100).checked_div(all).unwrap_or(100);
     let is_low = has_heard_all(status) && status.free_bytes > 0 && percent < LOW_PERCENT;
-    whole(is_low, format!("{percent} % of the chunkservers' disks are free"), &way_to_room(status))
+    whole(is_low, format!("only {percent}% of the chunkservers' disk space is free"), &way_to_room(status))
 }
 
 fn chunks_unreadable(status: &StatusReply, _: &Limits) -> Vec<Found> {
-    let remedy = "bring the missing servers or disks back; `mooseng file at-risk` lists the files";
+    let remedy = "bring the missing chunkservers or disks back online; `mooseng file at-risk` \
+                  lists the affected files";
     whole(status.unreadable > 0, format!("{} unreadable", chunks(status.unreadable)), remedy)
 }
 
 fn chunks_under_replicated(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let count = status.under_replicated - status.in_maintenance;
-    let remedy = "repair rebuilds bad replicas and those of dead servers; if the number does not fall, add chunkservers or space";
+    let remedy = "damaged replicas and replicas on dead chunkservers are rebuilt automatically; if \
+                  the count does not drop, add chunkservers or disks";
     whole(count > 0, format!("{} under-replicated", chunks(count)), remedy)
 }
 
 fn chunks_below_policy(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let text = format!(
-        "{} below policy: too many shards in one failure domain, or in the wrong region",
+        "{} misplaced: too many replicas in one failure domain, or stored in the wrong region",
         chunks(status.below_policy)
     );
     whole(
         status.below_policy > 0,
         text,
-        "repair moves them; if the number does not fall, add servers or space where they belong",
+        "they are moved automatically; if the count does not drop, add chunkservers or disks in \
+         the failure domain or region that needs them",
     )
 }
 
@@ -606,11 +618,12 @@ fn copies_late(status: &StatusReply, limits: &Limits) -> Vec<Found> {
     };
     let found = |region: &pb::RegionStatus| {
         let text =
-            format!("the copies in {} are {} s behind", region.name, region.behind_ms / 1000);
+            format!("the replication lag to region {} is {} s", region.name, region.behind_ms / 1000);
         [
             region.name.clone(),
             text,
-            "check its link, limit and chunkservers in `mooseng region list`".to_owned(),
+            "check the region's network, rate limit and chunkservers with `mooseng \
+             region list`".to_owned(),
         ]
     };
     status.regions.iter().filter(is_late).map(found).collect()
@@ -619,8 +632,8 @@ fn copies_late(status: &StatusReply, limits: &Limits) -> Vec<Found> {
 fn restoring(status: &StatusReply, _: &Limits) -> Vec<Found> {
     whole(
         status.upkeep.as_ref().is_some_and(|upkeep| upkeep.restoring),
-        "the cluster is being restored, so mounts can only read".to_owned(),
-        "look at the files, and run `mooseng restore finish`",
+        "the cluster is being restored and is read-only".to_owned(),
+        "check the restored files, then run `mooseng restore finish`",
     )
 }
 
@@ -628,7 +641,8 @@ fn backup_missing(status: &StatusReply, limits: &Limits) -> Vec<Found> {
     let lacks = |upkeep: &pb::UpkeepStatus| upkeep.backup_age_ms.is_none() && !upkeep.restoring;
     whole(
         limits.is_in_chart && status.upkeep.as_ref().is_some_and(lacks),
-        "there is no backup, so all files are lost with the masters' volumes".to_owned(),
+        "there is no metadata backup, so losing the masters' volumes would lose \
+         all files".to_owned(),
         "set backup.claim or backup.store in the chart's values, and check that the CronJob runs",
     )
 }
@@ -637,49 +651,53 @@ fn backup_old(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let upkeep = status.upkeep.clone().unwrap_or_default();
     let age = upkeep.backup_age_ms;
     let keep = span(upkeep.keep_ms);
-    let newest = age.map_or("there is no backup".to_owned(), |ms| {
-        format!("the newest backup is {} old", span(ms))
+    let newest = age.map_or("there is no metadata backup".to_owned(), |ms| {
+        format!("the newest metadata backup is {} old", span(ms))
     });
     whole(
         (1..age.unwrap_or(upkeep.keep_age_ms)).contains(&upkeep.keep_ms),
-        format!("{newest}, and removed bytes are kept for only {keep}"),
-        "run `mooseng backup`, and check its timer; `mooseng backup keep 0` ends this warning",
+        format!("{newest}, and deleted data is retained for only {keep}"),
+        "run `mooseng backup`, and check its timer; to disable retention and this warning, run \
+         `mooseng backup keep 0`",
     )
 }
 
 fn backup_lacks_bytes(status: &StatusReply, _: &Limits) -> Vec<Found> {
     whole(
         status.upkeep.as_ref().is_some_and(|it| it.backup_lacks_bytes && it.keep_ms > 0),
-        "nearly full disks have freed bytes that the newest backup needs".to_owned(),
-        "make a new backup, and add space or shorten `mooseng backup keep`",
+        "data that the newest metadata backup needs was freed early because disks were \
+         nearly full".to_owned(),
+        "take a new backup, and add capacity or shorten the retention time with `mooseng \
+         backup keep`",
     )
 }
 
 fn history_gives_way(status: &StatusReply, _: &Limits) -> Vec<Found> {
     whole(
         status.history.as_ref().is_some_and(|history| history.gives_way),
-        "the trash and automatic snapshots give way to nearly full disks, so `mooseng undo` may find nothing".to_owned(),
-        "remove files, delete snapshots, or add space",
+        "disks are nearly full, so the trash and automatic snapshots are being deleted to free \
+         space; `mooseng undo` may have nothing to restore".to_owned(),
+        "remove files, delete snapshots, or add capacity",
     )
 }
 
 fn quota_nearly_used(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let found = |quota: &pb::QuotaStatus| {
-        let (percent, of) = quota.percents().into_iter().zip(["bytes", "inodes"]).max()?;
+        let (percent, of) = quota.percents().into_iter().zip(["space", "inode"]).max()?;
         let volume = String::from_utf8_lossy(&quota.volume);
         let percent = percent.filter(|it| *it >= 100 - LOW_PERCENT)?;
-        let text = format!("volume {volume} has used {percent}% of its quota of {of}");
+        let text = format!("volume {volume} has used {percent}% of its {of} quota");
         Some([
             volume.into_owned(),
             text,
-            "remove files, or raise it with `mooseng quota`".to_owned(),
+            "remove files, or raise the quota with `mooseng quota`".to_owned(),
         ])
     };
     status.quotas.iter().filter_map(found).collect()
 }
 
 fn not_counted(status: &StatusReply, _: &Limits) -> Vec<Found> {
-    let text = "the leader does not know the state of all chunkservers and chunks yet".to_owned();
+    let text = "the leader does not yet know the state of all chunkservers and chunks".to_owned();
     let is_unknown = status.leader != 0 && !(status.counted && has_heard_all(status));
-    whole(is_unknown, text, "ask again in a moment")
+    whole(is_unknown, text, "check again in a moment")
 }

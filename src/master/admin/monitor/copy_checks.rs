@@ -13,7 +13,7 @@ fn of_copies(
         let mark = copy.mark.as_ref()?;
         let (text, remedy) = find(copy, mark)?;
         let volume = String::from_utf8_lossy(&copy.volume);
-        let text = format!("the copy of volume {volume} in {} {text}", mark.place);
+        let text = format!("the off-site backup of volume {volume} in {} {text}", mark.place);
         Some([format!("{volume} {}", mark.store), text, remedy])
     };
     status.history.iter().flat_map(|it| &it.copies).filter_map(found).collect()
@@ -24,11 +24,12 @@ pub(super) fn copy_old(status: &StatusReply, _: &Limits) -> Vec<Found> {
         let age = span(copy.age_ms);
         let state = match mark.is_sent {
             true => format!("is {age} old"),
-            false => format!("was begun {age} ago and is not finished"),
+            false => format!("started {age} ago and has not finished"),
         };
-        let text = format!("{state}, and its snapshot keeps all that was removed since");
+        let text = format!("{state}, and its snapshot retains all data deleted since then");
         let remedy = format!(
-            "run `mooseng send`, and check its timer; to give the copy up, delete the snapshot {}",
+            "run `mooseng send`, and check its timer; to abandon this backup, delete the \
+             snapshot {}",
             String::from_utf8_lossy(&copy.snapshot)
         );
         (copy.age_ms > mark.age_max_ms).then_some((text, remedy))
@@ -37,18 +38,21 @@ pub(super) fn copy_old(status: &StatusReply, _: &Limits) -> Vec<Found> {
 
 pub(super) fn copy_lacks_files(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_copies(status, |_, mark| {
-        let text = format!("lacks bytes of {} files", mark.lacking_files);
+        let text = format!("is missing data from {} files", mark.lacking_files);
         let remedy =
-            "`mooseng send` names the files, and tries them again; see also `mooseng file at-risk`";
+            "run `mooseng send` to list and retry these files; see also `mooseng file at-risk`";
         (mark.lacking_files > 0).then(|| (text, remedy.to_owned()))
     })
 }
 
 pub(super) fn copy_missing(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let found = |export: &String| {
-        let text = format!("the export {export} is for off-site backups, but its volume has none");
+        let text = format!(
+            "export {export} is for off-site backups, but its volume has no off-site backup"
+        );
         let remedy = format!(
-            "run `mooseng offsite setup` or `mooseng send`; if you want no backups, run `mooseng export remove {export}`"
+            "run `mooseng offsite setup` or `mooseng send`; if you do not want backups, run \
+             `mooseng export remove {export}`"
         );
         [export.clone(), text, remedy]
     };
@@ -64,10 +68,11 @@ pub(super) fn copy_job_failed(status: &StatusReply, _: &Limits) -> Vec<Found> {
                 StoreJob::Prune => "pruning",
                 StoreJob::Unspecified => "job",
             };
-            format!("its last {job} has failed ({})", failure.why)
+            format!("the last {job} failed ({})", failure.why)
         };
         let failures = Vec::from_iter(mark.failures.iter().map(describe));
-        let remedy = "read the unit's log on that host with `journalctl -u`, fix the cause, and start the unit again";
+        let remedy = "check the unit's log on that host with `journalctl -u`, fix the cause, and \
+                      start the unit again";
         let text = format!("needs attention: {}", failures.join(", and "));
         (!failures.is_empty()).then(|| (text, remedy.to_owned()))
     })

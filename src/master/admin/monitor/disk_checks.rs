@@ -15,7 +15,7 @@ fn of_disks(
         let (text, remedy) = find(server, disk)?;
         let id = server.server;
         let name = if disk.path.is_empty() { disk.id() } else { disk.path.clone() };
-        Some([format!("s{id} {name}"), format!("disk {name} of chunkserver s{id} {text}"), remedy])
+        Some([format!("s{id} {name}"), format!("disk {name} on chunkserver s{id} {text}"), remedy])
     };
     let alive = status.servers.iter().filter(|server| server.alive);
     alive.flat_map(|it| it.disks.iter().map(move |disk| (it, disk))).filter_map(found).collect()
@@ -27,7 +27,7 @@ fn removal(server: &ServerStatus, disk: &DiskStatus) -> String {
     if disk.is_missing || disk.latency_us.is_some() {
         return format!("run `mooseng chunkserver remove-disk s{} {}`", server.server, disk.id());
     }
-    format!("restart the chunkserver without it and with --forget-disk {}", disk.id())
+    format!("restart the chunkserver without this disk, passing --forget-disk {}", disk.id())
 }
 
 /// Whether the disk gets new replicas now. The status has only its share of its file system.
@@ -45,17 +45,23 @@ pub(super) fn disk_failed(status: &StatusReply, _: &Limits) -> Vec<Found> {
         let why = if disk.fault.is_empty() { String::new() } else { format!(" ({})", disk.fault) };
         let (text, remedy) = match (disk.is_missing, disk.replicas) {
             (true, _) => {
-                ("is missing", "mount it, and the server takes it back; if it is lost,".to_owned())
+                ("is missing", "mount it, and the chunkserver will use it again; if it \
+                                is lost,".to_owned())
             }
-            (false, 0) => ("has failed", "the cluster needs nothing of it any more:".to_owned()),
+            (false, 0) => ("has failed", "the cluster no longer needs any data on it:".to_owned()),
             (false, _) if disk.fault == pb::HANGS => {
-                let remedy = "it cannot delete its replicas meanwhile; if it does not recover, wait until no chunk is under-replicated or unreadable, and";
+                let remedy = "its replicas cannot be deleted while it hangs; if it does not \
+                              recover, wait until no chunks are under-replicated or \
+                              unreadable, then";
                 let text = format!("has failed{why}");
                 return Some((text, format!("{remedy} {} --force", removal(server, disk))));
             }
             (false, left) => (
                 "has failed",
-                format!("leave it in place until repair has replaced its replicas ({left}); then"),
+                format!(
+                    "leave it in place until its replicas have been rebuilt elsewhere ({left} \
+                     left); then"
+                ),
             ),
         };
         disk.failed.then(|| (format!("{text}{why}"), format!("{remedy} {}", removal(server, disk))))
@@ -70,14 +76,14 @@ fn retirement(server: &ServerStatus, disk: &DiskStatus) -> String {
 pub(super) fn disk_ailing(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_disks(status, |server, disk| {
         let text =
-            format!("has had {} errors, and gets new replicas only as a last resort", disk.errors);
+            format!("is failing ({} errors), and receives new replicas only as a last resort", disk.errors);
         (disk.is_ailing && !disk.failed).then(|| (text, retirement(server, disk)))
     })
 }
 
 pub(super) fn disk_slow(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_disks(status, |server, disk| {
-        let text = "is slow: it needs more than half a second to sync one block".to_owned();
+        let text = "is slow: syncing one block takes more than half a second".to_owned();
         (disk.is_slow && !disk.failed).then(|| (text, retirement(server, disk)))
     })
 }
@@ -85,7 +91,8 @@ pub(super) fn disk_slow(status: &StatusReply, _: &Limits) -> Vec<Found> {
 pub(super) fn disk_out_of_inodes(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_disks(status, |_, disk| {
         let remedy =
-            "remove other files from its file system, or drain it and make one with more inodes";
+            "remove unrelated files from its filesystem, or drain it and reformat it with \
+             more inodes";
         (disk.is_out_of_inodes() && !disk.failed)
             .then(|| ("has no inodes left".to_owned(), remedy.to_owned()))
     })
@@ -96,10 +103,11 @@ pub(super) fn disk_in_clear(status: &StatusReply, limits: &Limits) -> Vec<Found>
         let text = match encryption {
             _ if !limits.require_encryption => return None,
             pb::Encryption::Fscrypt | pb::Encryption::DmCrypt => return None,
-            pb::Encryption::None => "keeps its data in clear",
-            pb::Encryption::Unspecified => "may keep its data in clear",
+            pb::Encryption::None => "stores its data unencrypted",
+            pb::Encryption::Unspecified => "may be storing its data unencrypted",
         };
-        let remedy = "move its directory to fscrypt or dm-crypt, or turn require_encryption off";
+        let remedy =
+            "move its data directory to fscrypt or dm-crypt, or disable require_encryption";
         Some((text.to_owned(), remedy.to_owned()))
     };
     let masters = of_masters(status, |it| find(it.encryption()).filter(|_| it.answers));
@@ -112,9 +120,10 @@ pub(super) fn disk_unprobed(status: &StatusReply, _: &Limits) -> Vec<Found> {
     };
     let count = status.servers.iter().filter(is_unprobed).count();
     let text = format!(
-        "{count} chunkservers do not probe their disks, so a fault shows only when a client meets it"
+        "{count} chunkservers do not probe their disks, so a disk fault is only detected when a \
+         client hits it"
     );
-    whole(count > 0, text, "upgrade them, and leave probe_period_ms above 0")
+    whole(count > 0, text, "upgrade them, and keep probe_period_ms above 0")
 }
 
 /// While new files find no room at all, `disks_full` says so.
@@ -122,9 +131,9 @@ pub(super) fn server_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_servers(status, |server| {
         let is_full = server.disks.iter().any(DiskStatus::takes_replicas)
             && !server.disks.iter().any(has_room);
-        let remedy = "remove other files from its disks, or add a disk".to_owned();
+        let remedy = "remove unrelated files from its disks, or add a disk".to_owned();
         guard!(FULL_SERVER_NOT_NAMED, is_active(server) && is_full && status.free_bytes > 0)
-            .then(|| ("has no room for new replicas".to_owned(), remedy))
+            .then(|| ("has no free space for new replicas".to_owned(), remedy))
     })
 }
 
@@ -136,15 +145,17 @@ pub(super) fn kind_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
         let have = status.servers.iter().filter(has_kind).count();
         let needed = layout?.data + layout?.parity;
         let meanwhile = match class.tiers.as_ref()?.strict {
-            true => "its bytes go nowhere else, so writes may fail",
-            false => "its bytes lie on other disks meanwhile",
+            true => "the class is strict, so writes may fail",
+            false => "its data is stored on other disks for now",
         };
         let name = &class.name;
         let text = format!(
-            "class {name} needs {needed} chunkservers with room on {kind}, and {have} have some: {meanwhile}"
+            "class {name} needs {needed} chunkservers with free space on {kind}, but the cluster \
+             has {have}: {meanwhile}"
         );
         let remedy = format!(
-            "add disks of the kind {kind}, or remove files; `mooseng chunkserver disks` shows the kinds"
+            "add disks of device class {kind}, or remove files; `mooseng chunkserver disks` shows \
+             each disk's device class"
         );
         (!kind.is_empty() && have < needed as usize)
             .then(|| [format!("{name} {kind}"), text, remedy])
@@ -172,16 +183,19 @@ pub(super) fn label_lost(status: &StatusReply, _: &Limits) -> Vec<Found> {
         let lost = Vec::from_iter(server.lost_labels.iter().filter(is_missed).map(String::as_str));
         let name = pb::label_name(lost.first().filter(|_| server.state() != ServerState::Removed)?);
         let remedy =
-            format!("restart it with its labels, or with `{name}=` if it is meant to have none");
-        Some((format!("has restarted without its labels {}", lost.join(",")), remedy))
+            format!(
+                "restart it with its labels, or with `{name}=` to remove the label intentionally"
+            );
+        Some((format!("restarted without its labels {}", lost.join(",")), remedy))
     })
 }
 
 pub(super) fn drain_stuck(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_servers(status, |server| {
-        let remedy = "add disks or chunkservers, or remove files and empty the trash; a drain leaves a twentieth of each disk to users";
+        let remedy = "add disks or chunkservers, or remove files and empty the trash; a drain \
+                      leaves 5% of each disk free for users";
         (server.alive && server.drain_wait() == DrainWait::Room)
-            .then(|| ("has a drain that waits for room".to_owned(), remedy.to_owned()))
+            .then(|| ("has a drain that is waiting for free space".to_owned(), remedy.to_owned()))
     })
 }
 
@@ -190,20 +204,21 @@ fn draining(status: &StatusReply, server: &ServerStatus, left: u64) -> (String, 
     let keep = span(status.upkeep.as_ref().map_or(0, |upkeep| upkeep.keep_ms));
     let remedy = match server.drain_wait() {
         DrainWait::Delay => format!(
-            "these have moved or are not needed, and wait for the backups' delay of {keep}; see `mooseng backup keep`"
+            "these replicas were moved or are no longer needed, but are kept for the backup \
+             retention time of {keep}; see `mooseng backup keep`"
         ),
         DrainWait::Room | DrainWait::None => "leave it running".to_owned(),
     };
-    (format!("is being drained, and has {left} replicas left"), remedy)
+    (format!("is being drained and has {left} replicas left"), remedy)
 }
 
 pub(super) fn server_draining(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_servers(status, |server| {
         (server.state() == ServerState::Draining).then(|| match server.replicas {
             _ if !server.alive => {
-                ("is being drained".to_owned(), "its replicas are not known now".to_owned())
+                ("is being drained".to_owned(), "its replica count is currently unknown".to_owned())
             }
-            0 => ("is drained".to_owned(), "it can be stopped".to_owned()),
+            0 => ("is drained".to_owned(), "you can stop it now".to_owned()),
             left => draining(status, server, left),
         })
     })

@@ -32,7 +32,7 @@ fn has_sound_master(status: &StatusReply) -> bool {
 
 pub(super) fn entry_failed(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let remedy = if has_sound_master(status) {
-        "it rebuilds its tables from a master that has applied the entry; check its memory"
+        "it will rebuild its metadata from a master that applied the entry; check its RAM"
     } else {
         ENTRY_REMEDY
     };
@@ -43,28 +43,31 @@ pub(super) fn entry_failed(status: &StatusReply, _: &Limits) -> Vec<Found> {
 
 pub(super) fn master_corrupt(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let remedy = if has_sound_master(status) {
-        "it repairs them by itself if its disk has room for a second copy, and a sound master is up to \
-         date: start any missing master, and check this one's memory and disk"
+        "it repairs its metadata automatically if its disk has space for a second copy and a \
+         healthy master is up to date: start any missing masters, and check this master's RAM \
+         and disk"
     } else {
-        "start a master with sound tables; if there is none, restart the masters, which repairs \
-         damage in memory, or else restore a backup with `mooseng restore`"
+        "start a master with intact metadata; if there is none, restart the masters to clear any \
+         in-memory corruption, and if that does not help, restore a metadata backup with `mooseng \
+         restore`"
     };
     of_masters(status, |master| {
         let text = match finding(master, TablesState::Corrupt) {
-            Some(what) => format!("has corrupt tables, and does not serve: {what}"),
-            None => format!("has damaged tables: {}", finding(master, TablesState::Damaged)?),
+            Some(what) => format!("has corrupt metadata and has stopped serving: {what}"),
+            None => format!("has damaged metadata: {}", finding(master, TablesState::Damaged)?),
         };
         Some((text, remedy.to_owned()))
     })
 }
 
 pub(super) fn masters_disagree(status: &StatusReply, _: &Limits) -> Vec<Found> {
-    let remedy = "nothing is replaced until a majority agrees: start the missing masters, or add \
-                  one; if all differ, copy their directories, and go on with the one that you trust \
-                  by `mooseng setup --alone` or `mooseng-master --alone`";
+    let remedy = "no metadata is replaced until a quorum agrees: start the missing masters, or add \
+                  one; if they all differ, back up their data directories, then force quorum on \
+                  the master that you trust with `mooseng setup --alone` or `mooseng-master \
+                  --alone`";
     of_masters(status, |master| {
         let what = finding(master, TablesState::Disputed)?;
-        Some((format!("has no majority for its state: {what}"), remedy.to_owned()))
+        Some((format!("has metadata that no quorum confirms: {what}"), remedy.to_owned()))
     })
 }
 
@@ -96,20 +99,21 @@ pub(super) fn master_isolated(status: &StatusReply, limits: &Limits) -> Vec<Foun
         let mounts =
             if master.leader && callers.mounts == 0 { most_mounts } else { most_mounts.min(heard) };
         let text = if callers.servers < servers {
-            format!("is reached by {} of {servers} chunkservers", callers.servers)
+            format!("is reachable from only {} of {servers} chunkservers", callers.servers)
         } else if most_mounts > 1 && callers.mounts * 8 < mounts * 7 {
-            format!("is reached by {} of {mounts} mounts", callers.mounts)
+            format!("is reachable from only {} of {mounts} clients", callers.mounts)
         } else {
             return None;
         };
-        Some((text, "check the routes and firewall rules of its machine".to_owned()))
+        Some((text, "check the routes and firewall rules on its host".to_owned()))
     })
 }
 
 pub(super) fn master_drops_packets(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_masters(status, |master| {
-        let text = "exchanges small packets with the other masters, but no large ones";
-        let remedy = "check the MTU of its machine and of its switch port";
+        let text =
+            "can exchange small packets with the other masters, but large packets are dropped";
+        let remedy = "check the MTU on its host and its switch port";
         fitness(master)?.drops_large_packets.then(|| (text.to_owned(), remedy.to_owned()))
     })
 }
@@ -120,17 +124,18 @@ pub(super) fn master_disk_slow(status: &StatusReply, _: &Limits) -> Vec<Found> {
         let mut others = status.masters.iter().filter_map(fitness);
         let is_slow =
             own.sync_us >= SLOW_SYNC_US || others.any(|other| has_slower_disk(&own, &other));
-        let text = format!("needs {} ms for a sync of its log", own.sync_us / 1000);
-        let remedy = "check its disk, and what else writes to it; a master with a much faster disk \
-                      leads if there is one";
+        let text = format!("takes {} ms to sync its log", own.sync_us / 1000);
+        let remedy = "check its disk and any other workloads that write to it; leadership moves to \
+                      a master with a much faster disk if there is one";
         is_slow.then(|| (text, remedy.to_owned()))
     })
 }
 
 pub(super) fn master_out_of_files(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_masters(status, |master| {
-        let text = "has no file descriptor for a log segment or a connection";
-        let remedy = "raise its limit (LimitNOFILE= in a systemd unit, ulimit -Hn in a shell)";
+        let text = "has run out of file descriptors for log segments or connections";
+        let remedy =
+            "raise its open file limit (LimitNOFILE= in a systemd unit, ulimit -Hn in a shell)";
         fitness(master)?.lacks_descriptors.then(|| (text.to_owned(), remedy.to_owned()))
     })
 }
@@ -139,8 +144,8 @@ pub(super) fn master_repaired(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_masters(status, |master| {
         let age_ms = master.report.as_ref()?.repaired_ms.filter(|ms| *ms < REPAIR_SHOWN_MS)?;
         let what = finding(master, TablesState::Sound)?;
-        let text = format!("has repaired its tables {} ago; the fault was: {what}", span(age_ms));
-        Some((text, "check its memory and its disk".to_owned()))
+        let text = format!("repaired its metadata {} ago; the fault was: {what}", span(age_ms));
+        Some((text, "check its RAM and disk".to_owned()))
     })
 }
 
@@ -148,9 +153,11 @@ pub(super) fn upgrade_held(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let reports = status.masters.iter().filter_map(|master| master.report.as_ref());
     let holders = Vec::from_iter(reports.filter(|report| report.holds_rules));
     let text = if holders.iter().any(|report| report.rules_known > status.rules) {
-        "the upgrade is held: the old version can still be installed, and new features are off"
+        "the upgrade is on hold: you can still roll back to the old version, and new features are \
+         disabled"
     } else {
-        "the next upgrade will be held"
+        "the next upgrade will be put on hold"
     };
-    whole(!holders.is_empty(), text.to_owned(), "`mooseng upgrade finalize` ends that")
+    whole(!holders.is_empty(), text.to_owned(), "to release the hold, run `mooseng upgrade \
+                                                 finalize`")
 }

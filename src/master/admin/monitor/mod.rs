@@ -63,7 +63,7 @@ impl Monitor {
         let text = match all.len().cmp(&(EVENTS_AT_ONCE - 1)) {
             Ordering::Less => text,
             Ordering::Equal => {
-                "more has happened at once than events can hold: see the leader's log".to_owned()
+                "too many events at once, so some were dropped: see the leader's log".to_owned()
             }
             Ordering::Greater => return,
         };
@@ -208,7 +208,9 @@ impl Watcher {
         {
             let node = master.node;
             let time = checks::span(master.leaderless_ms);
-            let text = format!("a leader is back; master m{node} knew none for about {time}");
+            let text = format!(
+                "the cluster has a leader again; master m{node} had no leader for about {time}"
+            );
             shared.monitor.happened("no_leader", Severity::Critical, &text);
             self.told_outage = true;
         }
@@ -231,7 +233,7 @@ impl Watcher {
             let gap_ms = (shared.raft.clock_ns() / 1_000_000).saturating_sub(sampled_ms);
             if sampled_ms > 0 && u128::from(gap_ms) > (SAMPLED_EVERY * 3).as_millis() {
                 let text = format!(
-                    "a leader is back; none has recorded a sample for about {}",
+                    "the cluster has a leader again; no leader recorded statistics for about {}",
                     checks::span(gap_ms)
                 );
                 shared.monitor.happened("no_leader", Severity::Critical, &text);
@@ -239,7 +241,7 @@ impl Watcher {
             shared.monitor.happened(
                 "new_leader",
                 Severity::Note,
-                &format!("master {node} leads in term {}", term.get()),
+                &format!("master {node} became the leader in term {}", term.get()),
             );
         }
         Ok(())
@@ -300,7 +302,7 @@ fn log(kind: EventKind, problem: &Problem) {
     let check = &problem.check;
     let text = problem.text.escape_debug();
     match (kind, problem.severity()) {
-        (EventKind::Ended, _) => tracing::info!(check, "this is over: {text}"),
+        (EventKind::Ended, _) => tracing::info!(check, "resolved: {text}"),
         (_, Severity::Critical) => {
             tracing::error!(check, "{text}; {}", problem.remedy.escape_debug())
         }

@@ -17,22 +17,24 @@ fn about_file(host: &str, report: &MountReport, file: &UnsavedReport) -> Found {
     let dir = &report.dir;
     let (text, remedy) = match file.fate() {
         UnsavedFate::Rescued => (
-            format!("{dir}/{path} on {host} is rescued to {dir}/{rescued_to}, because {cause}"),
-            "move the files back where that is right, and then remove that directory",
+            format!("{dir}/{path} on {host} was rescued to {dir}/{rescued_to}, because {cause}"),
+            "move back the files that you want to keep, then remove the rescue directory",
         ),
         UnsavedFate::Waiting => (
-            format!("{dir}/{path} on {host} is only in the mount's memory, because {cause}"),
-            "keep the mount running, and give it room and a directory that it may write; its log says what fails",
+            format!("{dir}/{path} on {host} exists only in the client's memory, because {cause}"),
+            "keep the mount running, and make sure that it has free space and a writable \
+             directory; its log shows what is failing",
         ),
         UnsavedFate::Lost => (
-            format!("the last writes to {dir}/{path} on {host} are lost, because {cause}"),
-            "write the file again; mounting anew ends this warning",
+            format!("the last writes to {dir}/{path} on {host} were lost, because {cause}"),
+            "write the file again; remounting clears this warning",
         ),
         UnsavedFate::Undone => (
             format!(
-                "the last change of the name or attributes of {dir}/{path} on {host} is lost, because {cause}"
+                "the last change to the name or attributes of {dir}/{path} on {host} was lost, \
+                 because {cause}"
             ),
-            "repeat the change; mounting anew ends this warning",
+            "repeat the change; remounting clears this warning",
         ),
     };
     [format!("{host}#{number}"), text, remedy.to_owned()]
@@ -45,7 +47,7 @@ impl Monitor {
             let is_rescued = file.fate() == UnsavedFate::Rescued;
             let check = if is_rescued { "files_rescued" } else { "writes_lost" };
             let [_, text, _] = about_file(host, report, file);
-            self.happened(check, Severity::Warning, &format!("a mount has ended: {text}"));
+            self.happened(check, Severity::Warning, &format!("a client exited: {text}"));
         }
     }
 }
@@ -63,8 +65,9 @@ pub(super) fn writes_lost(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let bytes =
         reports(status).filter(|(_, report)| report.lost_bytes > 0).map(|(mount, report)| {
             let (id, lost) = (mount.session, report.lost_bytes);
-            let text = format!("mount x{id} on {} has lost {lost} written bytes", mount.host);
-            let remedy = "its log names the files; mounting anew ends this warning".to_owned();
+            let text = format!("client x{id} on {} lost {lost} bytes of written data", mount.host);
+            let remedy = "its log lists the affected files; remounting clears \
+                          this warning".to_owned();
             [format!("x{id}"), text, remedy]
         });
     bytes.chain(files_with(status, [UnsavedFate::Lost, UnsavedFate::Undone])).collect()
@@ -74,8 +77,9 @@ pub(super) fn files_rescued(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let unnamed = reports(status).filter_map(|(mount, report)| {
         let more = report.unsaved_count.saturating_sub(report.unsaved.len() as u64);
         let text =
-            format!("the mount on {} could not store {more} more files in place", mount.host);
-        (more > 0).then(|| [mount.host.clone(), text, "its log names all of them".to_owned()])
+            format!("the client on {} could not write {more} more files to their original \
+                     location", mount.host);
+        (more > 0).then(|| [mount.host.clone(), text, "its log lists all of them".to_owned()])
     });
     let mut found = files_with(status, [UnsavedFate::Rescued, UnsavedFate::Waiting]);
     found.extend(unnamed);

@@ -96,7 +96,7 @@ pub(in crate::admin) async fn own(shared: &Shared, why: &str) -> Result<pb::Stat
     // Such a master hears no leader however healthy the cluster is, and must not recommend
     // `--alone`.
     if survey::is_removed(shared).await {
-        let text = format!("master {} was removed from its group: stop it", shared.raft.node());
+        let text = format!("master {} was removed from the cluster: stop it", shared.raft.node());
         return Err(Failure::new(tonic::Code::Unavailable, text));
     }
     let is_quarantined = shared.raft.is_quarantined();
@@ -113,7 +113,7 @@ pub(in crate::admin) async fn own(shared: &Shared, why: &str) -> Result<pb::Stat
         status.servers = servers(shared, &view, false).map_err(broken)?;
     }
     ask_masters(shared, &mut status.masters).await;
-    status.warning = format!("{why}; this is what master {} knows", shared.raft.node());
+    status.warning = format!("{why}; showing the local view of master {}", shared.raft.node());
     checks::judge(&mut status, &shared.limits);
     Ok(status)
 }
