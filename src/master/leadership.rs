@@ -35,7 +35,7 @@ pub(super) fn refusal(error: ProposeError) -> Refusal {
         ProposeError::NotLeader(hint) => {
             Refusal::new(RefusalCode::NotLeader, hint.unwrap_or_default())
         }
-        ProposeError::Busy => Refusal::new(RefusalCode::Busy, "too many proposals wait"),
+        ProposeError::Busy => Refusal::new(RefusalCode::Busy, "too many pending proposals"),
         other => Refusal::new(RefusalCode::Internal, other.to_string()),
     }
 }

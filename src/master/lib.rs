@@ -113,7 +113,7 @@ pub enum StartError {
     #[error("{0}")]
     Copy(String),
     /// The address can not be bound.
-    #[error("cannot listen on {address}: {error}; choose another with --listen")]
+    #[error("cannot listen on {address}: {error}; choose another address with --listen")]
     Listen {
         /// The address.
         address: String,
@@ -356,7 +356,7 @@ impl Shared {
         read: impl FnOnce() -> Result<T, TableError> + Send + 'static,
     ) -> Result<T, Refusal> {
         let _turn = self.readers_aside.acquire().await;
-        let stopping = || Refusal::new(RefusalCode::ShuttingDown, "this master stops");
+        let stopping = || Refusal::new(RefusalCode::ShuttingDown, "this master is shutting down");
         self.raft.read_aside(read).await.ok_or_else(stopping)?.map_err(self.stops())
     }
 
@@ -364,7 +364,8 @@ impl Shared {
     /// never sent as a reply (invariant C2).
     pub(crate) fn broken(&self, error: &TableError) -> Refusal {
         self.raft.tables_failed(error);
-        let text = "this master's tables have failed, so it has stopped serving: see its log";
+        let text =
+            "this master has stopped serving because its metadata database failed: see its log";
         Refusal::new(RefusalCode::ShuttingDown, text)
     }
 
@@ -531,12 +532,14 @@ async fn enter(
     let mut keeper = Keeper::load(admission, process).map_err(StartError::Credential)?;
     if member.node == 0 {
         let refused =
-            |why| StartError::Credential(format!("no master has admitted this one: {why}"));
+            |why| StartError::Credential(format!(
+                "this master was not admitted to the cluster: {why}"
+            ));
         // The first reason goes to the log, because the start would otherwise be silent for a
         // minute.
         match keeper.enter(superblock::JOIN_DEADLINE / 12).await {
             Err(why @ NotAdmitted::Unreachable(_)) => {
-                tracing::warn!("no master has admitted this one yet: {why}");
+                tracing::warn!("this master has not been admitted to the cluster yet: {why}");
                 keeper.enter(superblock::JOIN_DEADLINE).await
             }
             decided => decided,

@@ -90,7 +90,7 @@ impl Handler for Router {
             }
             let answer = self.main.run(Box::pin(seam::contain(answer))).await.and_then(Result::ok);
             answer.unwrap_or_else(|| {
-                Err(Refusal::new(RefusalCode::Internal, "the handler has ended"))
+                Err(Refusal::new(RefusalCode::Internal, "the request handler exited"))
             })
         })
     }
@@ -144,7 +144,7 @@ async fn route(shared: Arc<Shared>, peer: Arc<Peer>, request: Incoming) -> Answe
         calls::CopyTables::METHOD
             if peer.proof.is_none() && authority::gate(&shared, &shared.raft.view())?.is_some() =>
         {
-            return Err(Refusal::new(RefusalCode::Unproven, "the tables are not sent in clear"));
+            return Err(Refusal::new(RefusalCode::Unproven, "metadata is never sent over a plaintext connection"));
         }
         _ => gate::raft(&shared, &peer)?,
     }

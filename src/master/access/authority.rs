@@ -42,7 +42,7 @@ pub(crate) fn is_enforced(shared: &Shared, view: &View) -> Result<bool, Refusal>
     match (gate(shared, view)?, shared.pool.trust().is_enforced()) {
         (None, true) => {
             must_lead(shared)?;
-            Err(Refusal::new(RefusalCode::Busy, "the cluster is being founded: ask again"))
+            Err(Refusal::new(RefusalCode::Busy, "the cluster is still initialising: try again"))
         }
         (gate, is_enforced) => Ok(is_enforced || gate.is_some_and(|gate| gate.enforced)),
     }
@@ -54,7 +54,7 @@ pub(crate) fn read(shared: &Shared) -> Result<pb::AuthorityRow, Refusal> {
     row.ok_or_else(|| {
         Refusal::new(
             RefusalCode::BadRequest,
-            "the cluster has no identity yet: run `mooseng ca create`",
+            "the cluster has no certificate authority yet: run `mooseng ca create`",
         )
     })
 }
@@ -76,7 +76,9 @@ pub(crate) async fn propose(shared: &Shared, kind: Kind) -> Result<pb::Outcome, 
 pub(crate) async fn commit(shared: &Shared, kind: Kind) -> Result<(), Refusal> {
     let errno = propose(shared, kind).await?.errno;
     Errno::check(errno).map_err(|errno| {
-        Refusal::new(RefusalCode::Busy, format!("another change came between ({errno}): ask again"))
+        Refusal::new(RefusalCode::Busy, format!(
+            "the request conflicted with a concurrent change ({errno}): try again"
+        ))
     })
 }
 
@@ -218,7 +220,9 @@ pub(crate) async fn change_roster(shared: &Shared, why: Change) -> Result<bool, 
     command.roster = Some(pb::Roster { version: old.next_version(shared.raft.epoch()), ..new });
     commit(shared, Kind::Roster(command)).await?;
     if rotates {
-        tracing::info!("the cluster has a new root and new ticket keys; all tokens have ended");
+        tracing::info!(
+            "generated a new root certificate and new ticket keys; all join tokens are revoked"
+        );
         sign_self(shared)?;
     }
     Ok(true)

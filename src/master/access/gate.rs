@@ -62,7 +62,7 @@ pub(crate) fn denied(why: impl Into<String>) -> Refusal {
 }
 
 fn wrong_role() -> Refusal {
-    denied("the role of this credential does not allow the call")
+    denied("this credential's role does not permit the request")
 }
 
 fn row<T: Table>(shared: &Shared, view: &View, key: &T::Key) -> Result<Option<T::Row>, Refusal> {
@@ -113,7 +113,7 @@ fn standing(shared: &Shared, view: &View, peer: &Peer) -> Result<Standing, Refus
     if peer.proof.is_none() {
         return Err(Refusal::new(
             RefusalCode::Unproven,
-            "the cluster takes no more calls in clear",
+            "the cluster no longer accepts plaintext requests",
         ));
     }
     if peer.identity.role == Role::Chunkserver {
@@ -136,14 +136,16 @@ fn unknown_server(shared: &Shared, view: &View, peer: &Peer) -> Result<Refusal, 
     Ok(denied(match state {
         None | Some(pb::ServerState::Removed) if was_known => was_removed(server),
         None if server.get() > 0 => never_known(server),
-        _ => keep_disks(&format!("the key {key} of chunkserver {server} was replaced or revoked")),
+        _ => keep_disks(&format!(
+            "the identity key {key} of chunkserver {server} was replaced or revoked"
+        )),
     }))
 }
 
 /// The refusal of a chunkserver that has its number from another history (invariant R4).
 pub(crate) fn never_known(server: ServerId) -> String {
     keep_disks(&format!(
-        "chunkserver {server} is newer than the backup or log that the masters have gone on with"
+        "chunkserver {server} is newer than the backup or log that the masters were recovered from"
     ))
 }
 
@@ -153,7 +155,8 @@ fn exported(export: Option<pb::ExportRow>, peer: &Peer) -> Result<Standing, Refu
         Some(export) if allows(&export, &peer.address) => Ok(Standing::Mount(export)),
         Some(export) => Err(denied(not_for(&export, &peer.address))),
         None => Err(denied(format!(
-            "the cluster does not know the key {}, or its export was removed: get a new credential",
+            "the cluster does not know the identity key {}, or its export was removed: get a new \
+             credential",
             key()
         ))),
     }
@@ -163,7 +166,7 @@ fn exported(export: Option<pb::ExportRow>, peer: &Peer) -> Result<Standing, Refu
 pub(crate) fn not_for(export: &pb::ExportRow, address: &str) -> String {
     let name = &export.name;
     format!(
-        "export {name} is not for the address {address}: see `mooseng export set {name} --from`"
+        "export {name} does not allow the address {address}: see `mooseng export set {name} --from`"
     )
 }
 
@@ -264,7 +267,8 @@ pub(crate) async fn registering(
         Standing::Server(own) => match row::<Servers>(shared, view, &ServerId(own))? {
             Some(row) if row.uuid == uuid => Ok(peer.key()),
             _ => Err(denied(format!(
-                "this credential belongs to chunkserver {own}, the disks do not: remove the file"
+                "this credential belongs to chunkserver {own}, but the disks do not: remove the \
+                 credential file"
             ))),
         },
         _ => Err(wrong_role()),
@@ -299,7 +303,10 @@ pub(crate) async fn joining(shared: &Shared, peer: &Peer) -> Result<(), Refusal>
         Standing::Anyone if authority::gate(shared, view)?.is_none() => Ok(()),
         Standing::Master(_) => still_master(shared, peer),
         _ => {
-            Err(denied("only an admitted master may join: use the token of `mooseng invite master` or `mooseng token master`"))
+            Err(denied(
+                "only an admitted master may join: use a join token from `mooseng invite master` \
+                 or `mooseng token master`"
+            ))
         }
     })
     .await
@@ -317,7 +324,7 @@ pub(crate) fn still_master(shared: &Shared, peer: &Peer) -> Result<(), Refusal> 
     {
         return Ok(());
     }
-    Err(Refusal::new(RefusalCode::Unproven, "the caller is no member of the group"))
+    Err(Refusal::new(RefusalCode::Unproven, "the caller is not a member of the Raft group"))
 }
 
 /// Lets a call of Raft pass. The roster decides, because a master that catches up has no current
@@ -328,15 +335,15 @@ pub(crate) fn raft(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
     {
         return Ok(());
     }
-    Err(Refusal::new(RefusalCode::Unproven, "the caller is no master of this cluster"))
+    Err(Refusal::new(RefusalCode::Unproven, "the caller is not a master of this cluster"))
 }
 
 /// The refusal of a chunkserver that cannot be what it was for the reason `why`, and whose disks
 /// may be needed.
 pub(crate) fn keep_disks(why: &str) -> String {
     format!(
-        "{why}, but these disks may hold the only replicas of chunks: to keep them as a new \
-         chunkserver, start with --join TOKEN and {}",
+        "{why}, but these disks may hold the only replicas of some chunks: to keep them, start as \
+         a new chunkserver with --join TOKEN and {}",
         mooseng_wire::ADOPT_FLAG
     )
 }
@@ -345,7 +352,7 @@ pub(crate) fn keep_disks(why: &str) -> String {
 /// server.
 pub(crate) fn was_removed(server: ServerId) -> String {
     format!(
-        "chunkserver {server} was removed from the cluster, and no chunk needs its replicas: start \
-         it with empty data directories to join anew"
+        "chunkserver {server} was removed from the cluster, and its replicas are no longer needed: \
+         to join again, start it with empty data directories"
     )
 }

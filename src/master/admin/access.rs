@@ -38,12 +38,12 @@ pub(super) async fn carry_out(
         Kind::AllowAcls(request) => return exports::allow_acls(shared, request).await,
         _ if authority::gate(shared, &view)?.is_none() => {
             return Err(Failure::not_now(
-                "the cluster has no identity yet: run `mooseng ca create`",
+                "the cluster has no certificate authority yet: run `mooseng ca create`",
             ));
         }
         Kind::CreateVolume(_) | Kind::CreateExport(_) | Kind::SetExport(_) if !is_enforced => {
             return Err(Failure::not_now(
-                "older programs ignore volumes and exports: run `mooseng ca enforce` first",
+                "older clients ignore volumes and exports: run `mooseng ca enforce` first",
             ));
         }
         Kind::List(_) => return list(shared, &view),
@@ -75,7 +75,8 @@ pub(super) async fn carry_out(
 async fn create(shared: &Shared, public_key: &[u8]) -> Result<AccessReply, Failure> {
     if !shared.raft.has(Feature::Access) {
         return Err(Failure::not_now(
-            "not all masters run this version: upgrade them, or remove those that are gone",
+            "not all masters run this version: upgrade them, or remove any that are \
+             permanently lost",
         ));
     }
     let root = keys::new_root();
@@ -100,7 +101,8 @@ async fn create(shared: &Shared, public_key: &[u8]) -> Result<AccessReply, Failu
     if party.is_none_or(|party| party.role() != NodeRole::Tool) {
         return Err(Failure::new(
             Code::AlreadyExists,
-            "the cluster has an identity already: `mooseng ca rotate` renews it",
+            "the cluster already has a certificate authority: to rotate it, run `mooseng \
+             ca rotate`",
         ));
     }
     authority::round(shared).await?;
@@ -120,7 +122,7 @@ fn keyless_master(shared: &Shared) -> Result<Option<u64>, Failure> {
 async fn enforce(shared: &Shared) -> Result<(), Failure> {
     if let Some(node) = keyless_master(shared)? {
         return Err(Failure::not_now(format!(
-            "master m{node} has no credential yet: start it, or remove it from the group"
+            "master m{node} has no credential yet: start it, or remove it from the cluster"
         )));
     }
     // The new root must not travel over a connection from before the peer had its credential.
@@ -131,14 +133,14 @@ async fn enforce(shared: &Shared) -> Result<(), Failure> {
 /// Changes the roster, and waits until the chunkservers have it.
 pub(super) async fn settle_roster(shared: &Shared, why: Change) -> Result<(), Failure> {
     if !authority::change_roster(shared, why).await? {
-        return Err(Failure::new(Code::Unavailable, "the group of masters is changing: ask again"));
+        return Err(Failure::new(Code::Unavailable, "a membership change is in progress: try again"));
     }
     Ok(chunkservers::await_servers(shared).await?)
 }
 
 async fn token(shared: &Shared, request: pb::TokenRequest) -> Result<AccessReply, Failure> {
     if !matches!(request.role(), NodeRole::Master | NodeRole::Chunkserver) {
-        return Err(Failure::invalid("a token admits masters or chunkservers"));
+        return Err(Failure::invalid("a join token must be for masters or for chunkservers"));
     }
     authority::round(shared).await?;
     let role = request.role;
@@ -178,12 +180,12 @@ async fn revoke(shared: &Shared, view: &View, key: Bytes) -> Result<(), Failure>
     match party.role() {
         NodeRole::Client if export.is_some_and(|export| export.key == key) => {
             Err(Failure::not_now(format!(
-                "this is the key of an export: run `mooseng export remove {}`",
+                "this identity key belongs to an export: run `mooseng export remove {}`",
                 party.export
             )))
         }
         _ if in_roster => Err(Failure::not_now(format!(
-            "this is the key of a master: run `mooseng master remove m{}`",
+            "this identity key belongs to a master: run `mooseng master remove m{}`",
             party.node
         ))),
         _ => Ok(authority::commit(shared, Command::Revoke(key)).await?),
@@ -226,7 +228,9 @@ pub(super) fn page<T: Table<Key: Default>, M: prost::Message>(
         [id, key @ ..] => T::Key::decode(key).filter(|_| *id == T::ID),
     };
     let from = from
-        .ok_or_else(|| Failure::invalid("no page begins there: pass on the `next` of a reply"))?;
+        .ok_or_else(|| Failure::invalid(
+            "invalid page token: pass the `next` value from the previous reply"
+        ))?;
     let mut all = Vec::new();
     let mut bytes = 0;
     for (nth, row) in view.range::<T>(&from, None).enumerate() {
@@ -303,6 +307,6 @@ pub(super) fn describe(
     let sessions = sessions.filter(|row| !row.ended && !signed.contains(SessionId(row.id)));
     status
         .in_clear
-        .extend(sessions.map(|row| format!("mount x{} on {}", row.id, row.host.escape_debug())));
+        .extend(sessions.map(|row| format!("client x{} on {}", row.id, row.host.escape_debug())));
     Ok(())
 }

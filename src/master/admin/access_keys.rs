@@ -35,10 +35,12 @@ pub(super) async fn add(shared: &Shared, key: pb::AccessKeyRow) -> Result<(), Fa
             "export {export} is open, so any machine could read the secret: create an export without --open"
         )),
         Errno::EEXIST => Failure::not_now(format!(
-            "there is another key with the id {id}: revoke it, or choose another id"
+            "an access key with the id {id} already exists: revoke it, or choose another id"
         )),
-        Errno::ENOSPC => Failure::not_now("the cluster has all the S3 keys that it can have: revoke one"),
-        other => Failure::errno("the key", other),
+        Errno::ENOSPC => Failure::not_now(
+            "the cluster has reached the maximum number of S3 access keys: revoke one"
+        ),
+        other => Failure::errno("the access key", other),
     })
 }
 
@@ -48,11 +50,11 @@ fn vet_key(key: &pb::AccessKeyRow) -> Result<(), Failure> {
     let is_printable = |byte: u8| (b' '..=b'~').contains(&byte);
     let limit = key.limit.clone().unwrap_or_default();
     let why = if !(3..=KEY_ID_BYTES_MAX).contains(&key.id.len()) || !key.id.bytes().all(is_plain) {
-        "the id of a key has 3 to 128 letters, digits, and the signs - _ . @"
+        "an access key id must be 3 to 128 characters long, using only letters, digits and - _ . @"
     } else if !(8..=128).contains(&key.secret.len()) || !key.secret.bytes().all(is_printable) {
-        "the secret of a key has 8 to 128 printable characters of ASCII"
+        "a secret key must be 8 to 128 printable ASCII characters"
     } else if limit.bucket.len() > 63 || limit.prefix.len() > KEY_BYTES_MAX {
-        "a bucket has at most 63 bytes, and a prefix at most 1024"
+        "a bucket name is limited to 63 bytes, and a prefix to 1024 bytes"
     } else {
         return Ok(());
     };
@@ -62,7 +64,7 @@ fn vet_key(key: &pb::AccessKeyRow) -> Result<(), Failure> {
 /// Returns when no gateway accepts the key any more.
 pub(super) async fn revoke(shared: &Shared, id: String) -> Result<(), Failure> {
     vet_rules(shared, Feature::Objects)?;
-    let unknown = format!("there is no S3 key {}: see `mooseng s3 key list`", pb::clip(&id, 64));
+    let unknown = format!("there is no S3 access key {}: see `mooseng s3 key list`", pb::clip(&id, 64));
     if authority::propose(shared, Kind::RevokeAccessKey(id)).await?.errno != 0 {
         return Err(Failure::not_found(unknown));
     }

@@ -44,7 +44,7 @@ pub(crate) async fn enrol(
     incoming: Incoming,
 ) -> Result<Outgoing, Refusal> {
     if peer.proof.is_none() || incoming.body.len() > REQUEST_BYTES_MAX {
-        return Err(Refusal::new(RefusalCode::BadRequest, "an enrolment is short and needs TLS"));
+        return Err(Refusal::new(RefusalCode::BadRequest, "the enrolment request is too large or does not use TLS"));
     }
     let request = incoming.decode::<calls::Enrol>()?;
     // A local caller that has read this master's key from its directory shows that key, and names
@@ -64,7 +64,7 @@ pub(crate) async fn enrol(
             Ok(Outgoing::new::<calls::Enrol>(&reply))
         }
         Ok(_) => {
-            Err(Refusal::new(RefusalCode::Internal, "the leader's answer does not fit the call"))
+            Err(Refusal::new(RefusalCode::Internal, "the leader's reply does not match the request"))
         }
         Err(failure) if failure.code == Code::PermissionDenied => {
             Err(gate::denied(failure.message))
@@ -97,7 +97,9 @@ pub(super) async fn decide(
     let caller = view.get::<Parties>(&enrolment.key.to_vec()).map_err(broken)?;
     match caller {
         Some(known) if known.key == party.key && known.role == party.role => {}
-        Some(known) if known.key == party.key => return Err(refused("the key has another role")),
+        Some(known) if known.key == party.key => return Err(refused(
+            "the identity key is registered with a different role"
+        )),
         Some(known) if gate::is_administrator(&known) => admit(shared, party).await?,
         Some(known) if known.role() == NodeRole::Chunkserver && known.role == party.role => {
             if known.node == 0 {
@@ -114,14 +116,14 @@ pub(super) async fn decide(
             // The call names no chunkserver, so the leader cannot tell the two causes apart.
             let or_new = match shared.raft.epoch() {
                 0 => "",
-                _ => ", or is newer than the backup or log that the masters have gone on with",
+                _ => ", or is newer than the backup or log that the masters were recovered from",
             };
             return Err(refused(gate::keep_disks(&format!(
-                "the key {key} was replaced or revoked{or_new}"
+                "the identity key {key} was replaced or revoked{or_new}"
             ))));
         }
         _ if request.renewal || party.key != enrolment.key => {
-            return Err(refused("the cluster does not know this credential any more"));
+            return Err(refused("the cluster no longer recognises this credential"));
         }
         _ if !request.token.is_empty() => {
             let shown = pb::TokenRow { role: request.role, hash: fingerprint(&request.token) };
@@ -162,7 +164,7 @@ pub(super) fn signed(
     role: NodeRole,
 ) -> Result<pb::AccessReply, Failure> {
     let authority = authority::read(shared)?;
-    let malformed = || Failure::invalid("the public key is no uncompressed point of P-256");
+    let malformed = || Failure::invalid("the public key is not an uncompressed P-256 point");
     let certificate = keys::sign(&authority.root_secret, public_key, role).ok_or_else(malformed)?;
     Ok(pb::AccessReply { roster: authority.roster, certificate, ..Default::default() })
 }
@@ -229,7 +231,7 @@ fn open_export(
         return Ok(None);
     }
     Err(refused(format!(
-        "no export {} is open for {from}: see `mooseng export list`",
+        "there is no open export {} that allows {from}: see `mooseng export list`",
         request.export
     )))
 }
@@ -253,7 +255,7 @@ pub(super) async fn admit(shared: &Shared, party: pb::PartyRow) -> Result<(), Fa
         Kind::Admit(pb::AdmitCmd { party: Some(party), ..Default::default() })
     };
     authority::commit(shared, command).await?;
-    tracing::info!(role = word, key, address, "a process is admitted");
+    tracing::info!(role = word, key, address, "admitted a process");
     Ok(())
 }
 
@@ -267,7 +269,7 @@ pub(super) async fn add_reader(
     let reader = if request.administers {
         String::new()
     } else {
-        super::exports::vet_name("a reader", &request.name)?;
+        super::exports::vet_name("a read-only credential", &request.name)?;
         request.name
     };
     let reply = signed(shared, &request.public_key, NodeRole::Tool)?;
@@ -296,21 +298,24 @@ pub(super) async fn admit_by_code(
     let view = linearizable_view(shared).await?;
     let found = shared.leader_state().waiting.0.get(&request.code).cloned();
     let Some((party, _)) = found.filter(|(_, at)| seam::now().since(*at) < WAITING_SILENCE) else {
-        let text = "no process waits under this code: compare it with the last one that the \
-         process printed; if they are equal, the process talks to another cluster";
+        let text = "no process is waiting for admission with this code: compare it with the last \
+                    code that the process printed; if they match, the process is connected to a \
+                    different cluster";
         return Err(Failure::not_found(text));
     };
     let like = view.get::<Exports>(&request.like.clone().into_bytes()).map_err(shared.stops())?;
     let is_mount = party.role() == NodeRole::Client;
     if !request.like.is_empty() && (like.is_none() || !is_mount) {
         let text = format!(
-            "--like {}: only a mount gets the rights of an export, and `mooseng export list` must have it",
+            "--like {}: the process must be a client, and the export must exist; see `mooseng \
+             export list`",
             request.like
         );
         return Err(Failure::invalid(text));
     }
     if like.is_some() && !shared.raft.has(Feature::Guards) {
-        let why = super::why_old_rules(shared, "upgrade them, or remove those that are gone");
+        let why = super::why_old_rules(shared, "upgrade them, or remove any that are \
+                                                permanently lost");
         return Err(Failure::not_now(format!("--like: {why}")));
     }
     let exports = Vec::from_iter(is_mount.then(|| like.unwrap_or_else(|| own_export(&party))));

@@ -59,14 +59,14 @@ impl Caller {
                 Ok(named.clone().map_or(Caller::Trusted, Caller::Key))
             }
             _ if matches!(call, Call::Enrol(_)) => {
-                Err(Refusal::new(RefusalCode::Unproven, "only a master passes an enrolment on"))
+                Err(Refusal::new(RefusalCode::Unproven, "only a master may forward an enrolment request"))
             }
             Standing::Anyone | Standing::Administrator | Standing::Reader => {
                 Ok(Caller::Key(peer.key()))
             }
             Standing::Mount(export) if is_for_mounts(shared, &export, call)? => Ok(Caller::Trusted),
             Standing::Mount(export) if export.manages => Ok(Caller::Key(peer.key())),
-            _ => Err(gate::denied("this call needs an administrator's credential")),
+            _ => Err(gate::denied("this request needs an administrator's credential")),
         })
         .await
     }
@@ -115,7 +115,7 @@ impl Caller {
         if is_stale && self.key(call).is_some() {
             return Err(Failure::new(
                 Code::Unavailable,
-                "this master follows no leader at present",
+                "this master currently has no leader",
             ));
         }
         if self.may(shared, call)? { Ok(()) } else { Err(not_an_administrator()) }
@@ -132,7 +132,8 @@ impl Caller {
             return Ok(true);
         }
         if !party.reader.is_empty() {
-            let text = "this credential only reads the state of the cluster: name an administrator's with --credential";
+            let text = "this credential is read-only: specify an administrator's credential with \
+                        --credential";
             return Err(Failure::new(Code::PermissionDenied, text));
         }
         // Until `mooseng ca enforce` strangers may do what they could before, but get nothing that
@@ -143,11 +144,11 @@ impl Caller {
 }
 
 fn not_an_administrator() -> Failure {
-    let text = "this call needs an administrator's credential: name it with \
-         --credential, or run `mooseng` on a master's machine as root or as the master's \
-         user; a master with `[limits] trust_local_users = 1` \
-         (MOOSENG_LIMITS__TRUST_LOCAL_USERS=1) trusts every local connection of root and of \
-         its own user, also those of a port forwarder";
+    let text = "this request needs an administrator's credential: specify one with --credential, \
+                or run `mooseng` on a master's host as root or as the master's user; with \
+                `[limits] trust_local_users = 1` (MOOSENG_LIMITS__TRUST_LOCAL_USERS=1), a master \
+                trusts every local connection from root or its own user, including connections \
+                through a port forwarder";
     Failure::new(Code::Unauthenticated, text)
 }
 

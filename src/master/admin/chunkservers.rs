@@ -39,7 +39,9 @@ pub(super) async fn remove(shared: &Shared, server: ServerId) -> Result<u64, Fai
             // The server was removed by an earlier call, whose reply may have been lost.
             None if was_known(&view, server).map_err(broken)? => return Ok(server.get()),
             None => {
-                return Err(Failure::not_found(format!("there never was a chunkserver {server}")));
+                return Err(Failure::not_found(format!(
+                    "chunkserver {server} has never been part of this cluster"
+                )));
             }
         }
         let step = pb::RemoveServerCmd { server: server.get() };
@@ -62,11 +64,15 @@ fn in_use(shared: &Shared, server: ServerId) -> String {
     let dead = shared.limits.server_dead.as_secs();
     if shared.leader_state().beats.alive(server, &shared.limits) {
         return format!(
-            "chunkserver {server} is alive: `mooseng chunkserver drain {server}`, stop it when it \
-             is empty, and remove it {dead} s later; `mooseng setup --leave` on its host does all that"
+            "chunkserver {server} is still running: run `mooseng chunkserver drain {server}`, stop \
+             it once it is empty, and remove it {dead} s later; or run `mooseng setup --leave` on \
+             its host, which does all of this"
         );
     }
-    format!("chunkserver {server} may come back: it can be removed after {dead} s of silence")
+    format!(
+        "chunkserver {server} may come back: it can be removed once it has been unreachable for \
+         {dead} s"
+    )
 }
 
 /// Why a dead server can not be removed yet: which chunks still need its replicas, and what the
@@ -95,15 +101,16 @@ async fn needed(shared: &Shared, view: &View, server: ServerId) -> Result<String
     .await?;
     if lost.is_empty() {
         let remedy = match blocked {
-            0 => "wait; `mooseng status` shows the time that is left",
-            _ => "repair waits for room or for another server: add a chunkserver, or remove files",
+            0 => "wait for repair to finish; `mooseng status` shows the time remaining",
+            _ => "repair is waiting for free space or another chunkserver: add a chunkserver, or \
+                  remove files",
         };
         return Ok(format!(
-            "{waiting} chunks of chunkserver {server} are not rebuilt elsewhere yet: {remedy}"
+            "{waiting} chunks on chunkserver {server} have not been rebuilt elsewhere yet: {remedy}"
         ));
     }
     Ok(format!(
-        "{} chunks can not be read without chunkserver {server}: bring it back, or move its \
+        "{} chunks cannot be read without chunkserver {server}: bring it back online, or move its \
          disks to other chunkservers with --adopt-disk; only if the disks are lost too, {}",
         lost.len(),
         keeper(view, &lost)?
@@ -127,15 +134,16 @@ fn keeper(view: &View, chunks: &[ChunkId]) -> Result<String, TableError> {
             Some(_) => {
                 let inode = inode.get();
                 return Ok(format!(
-                    "remove the files that are lost with it, such as the one that `find -inum {inode}` names"
+                    "remove the affected files (`find -inum {inode}` finds one of them)"
                 ));
             }
         }
     }
     Ok(match (is_in_trash, is_in_snapshot) {
-        (true, _) => "empty the trash, which keeps their bytes: `mooseng history / --empty-trash`",
-        (false, true) => "remove the snapshots that keep their bytes",
-        (false, false) => "repeat the command in a moment, when they are deleted",
+        (true, _) => "empty the trash, which still references these chunks: `mooseng history / \
+                      --empty-trash`",
+        (false, true) => "delete the snapshots that still reference these chunks",
+        (false, false) => "run the command again in a moment, once these chunks have been deleted",
     }
     .to_owned())
 }
@@ -145,7 +153,8 @@ pub(super) async fn maintain(shared: &Shared, request: pb::MaintainCmd) -> Resul
     vet_rules(shared, Feature::Monitor)?;
     if request.for_ms > MAINTENANCE_DAYS_MAX * 86_400_000 {
         let text = format!(
-            "maintenance lasts {MAINTENANCE_DAYS_MAX} days at most: name a shorter time, or drain the server"
+            "maintenance is limited to {MAINTENANCE_DAYS_MAX} days: specify a shorter time, or \
+             drain the chunkserver"
         );
         return Err(Failure::invalid(text));
     }
@@ -160,7 +169,8 @@ pub(super) async fn maintain(shared: &Shared, request: pb::MaintainCmd) -> Resul
             Some(pb::ServerState::Dead) if request.for_ms > 0 => (
                 Code::FailedPrecondition,
                 format!(
-                    "chunkserver {server} is dead already, and its chunks are rebuilt: leave it out"
+                    "chunkserver {server} was already declared dead, so its chunks are rebuilt \
+                     elsewhere: omit it from the command"
                 ),
             ),
             Some(_) => continue,

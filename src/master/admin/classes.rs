@@ -23,7 +23,7 @@ pub(super) async fn create_class(
 ) -> Result<u64, Failure> {
     if request.name.is_empty() || request.name.len() > NAME_BYTES_MAX {
         return Err(Failure::invalid(format!(
-            "a class needs a name of at most {NAME_BYTES_MAX} bytes"
+            "a class name must be 1 to {NAME_BYTES_MAX} bytes long"
         )));
     }
     let layout = request.layout.unwrap_or_default();
@@ -61,7 +61,8 @@ pub(super) async fn create_class(
         _ if outcome.errno == Errno::EEXIST.get() => Err(Failure::new(
             Code::AlreadyExists,
             format!(
-                "{what} exists with another layout, and a class keeps its layout: choose another name"
+                "{what} already exists with a different layout, and a class's layout cannot be \
+                 changed: choose another name"
             ),
         )),
         _ => Err(Failure::errno(&what, Errno::new(outcome.errno))),
@@ -72,7 +73,7 @@ pub(super) async fn create_class(
 pub(super) fn vet_kind(word: &str) -> Result<String, Failure> {
     let bad = || {
         Failure::invalid(format!(
-            "{:?} is no kind of disk: give one word of at most 32 letters, digits, - and _",
+            "{:?} is not a valid device class: use up to 32 letters, digits, - and _",
             pb::clip(word, 40)
         ))
     };
@@ -93,7 +94,8 @@ fn vet_tiers(shared: &Shared, tiers: &pb::Tiers, layout: pb::Layout) -> Result<p
     let width = (layout.data + layout.parity) as usize;
     if tiers.strict && !kind.is_empty() && have < width {
         return Err(Failure::not_now(format!(
-            "the class needs {width} chunkservers with a disk of the kind {kind}, and {have} have one: see `mooseng chunkserver disks`, or leave out --strict"
+            "the class needs {width} chunkservers with a disk of device class {kind}, but the \
+             cluster has {have}: see `mooseng chunkserver disks`, or omit --strict"
         )));
     }
     Ok(pb::Tiers { kind, later_kind, strict: tiers.strict })
@@ -108,7 +110,8 @@ pub(super) async fn remove_class(shared: &Shared, name: String) -> Result<u64, F
     let refused = |text| Err(Failure::not_now(text));
     if id == 0 {
         return refused(
-            "the default class stays: change it with `mooseng class create default LAYOUT`"
+            "the default class cannot be removed: to change it, run `mooseng class create \
+             default LAYOUT`"
                 .to_owned(),
         );
     }
@@ -124,8 +127,8 @@ pub(super) async fn remove_class(shared: &Shared, name: String) -> Result<u64, F
     each_row::<Inodes>(&view, ROOT, count).await.map_err(broken)?;
     if users > 0 {
         return refused(format!(
-            "class {name} is in use by files or directories ({users}), such as the one that `find -inum {one}` \
-             names: give them another one with `mooseng class set`"
+            "class {name} is in use by files or directories ({users} in total; `find -inum {one}` \
+             finds one): assign them another class with `mooseng class set`"
         ));
     }
     shared.propose(proposal::Kind::RemoveClass(name)).await?;
@@ -194,8 +197,10 @@ pub(super) fn vet_width(
         return Ok(());
     }
     let remedy = match without {
-        None => format!("the cluster has {usable}: add some, or choose a narrower class"),
-        Some(server) => format!("without {server} the cluster has {usable}: add one first"),
+        None => format!(
+            "but the cluster has {usable}: add chunkservers, or choose a narrower layout"
+        ),
+        Some(server) => format!("but without {server} the cluster has {usable}: add one first"),
     };
     let text = format!(
         "class {} ({}+{}) needs {width} chunkservers, {remedy}",

@@ -53,7 +53,8 @@ pub(super) async fn drain(
         }
         Some(state) => {
             let text = format!(
-                "chunkserver {server} is {}: its chunks are repaired elsewhere already",
+                "chunkserver {server} is {}: its chunks are already rebuilt elsewhere \
+                 automatically",
                 state.as_str_name()
             );
             Err(Failure::not_now(text))
@@ -152,8 +153,9 @@ fn vet_room(what: &str, unfit_bytes: u64, force: bool) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::not_now(format!(
-        "about {} MiB of {what} do not fit elsewhere, beside the room that users need and on the kinds of strict classes: add space, or remove files \
-         and empty the trash; with --force the drain moves what fits, and waits for room",
+        "about {} MiB on {what} will not fit elsewhere, given the space reserved for users and the \
+         device classes that strict classes require: add capacity, or remove files and empty the \
+         trash; with --force, the drain moves what fits and then waits for free space",
         unfit_bytes.div_ceil(1 << 20)
     )))
 }
@@ -183,7 +185,9 @@ fn vet_strict(
             let width = layout.map_or(0, |it| it.data + it.parity);
             if !kind.is_empty() && kind == leaving.kind && have < width {
                 return Err(Failure::not_now(format!(
-                    "the strict class {} needs {width} chunkservers with {kind}, and without that disk {have} have it: add one first; with --force the drain waits for that",
+                    "strict class {} needs {width} chunkservers with device class {kind}, but \
+                     without that disk the cluster has {have}: add one first; with --force, the \
+                     drain waits until you do",
                     class.name
                 )));
             }
@@ -230,7 +234,7 @@ pub(super) async fn drain_disk(shared: &Shared, request: pb::DrainDiskCmd) -> Re
         Err(Errno::ENOENT) => (Code::NotFound, "has no such disk: see `mooseng chunkserver disks`"),
         Err(Errno::EBUSY) => (
             Code::FailedPrecondition,
-            "would have no other disk left: leave out --disk, and drain the whole server",
+            "would have no disks left: omit --disk to drain the whole chunkserver",
         ),
         Err(errno) => return Err(Failure::errno("drain", errno)),
     };
@@ -244,7 +248,7 @@ pub(super) fn describe(request: &pb::ChangeDiskRequest) -> Option<String> {
     Some(match request.change.as_ref()? {
         Change::Add(path) => format!("added disk {path} to chunkserver {server}"),
         Change::Remove(disk) => format!("removed disk {} from chunkserver {server}", id(disk)?),
-        Change::Scrub(_) => format!("begun a scrub on chunkserver {server}"),
+        Change::Scrub(_) => format!("started a scrub on chunkserver {server}"),
     })
 }
 
@@ -260,7 +264,8 @@ async fn vet_removal(shared: &Shared, request: &pb::ChangeDiskRequest) -> Result
     match path {
         Some(path) if super::status::of_cluster(shared).await?.unreadable > 0 => {
             Err(Failure::not_now(format!(
-                "chunks are unreadable, and the missing disk {path} may have their only replicas: mount it; --force gives it up"
+                "some chunks are unreadable, and the missing disk {path} may hold their only \
+                 replicas: mount it, or use --force to abandon it"
             )))
         }
         _ => Ok(()),
@@ -281,7 +286,8 @@ pub(super) async fn change_disk(
     }
     if request.kind == "any" {
         return Err(Failure::invalid(
-            "`any` stands for all kinds in a class: give the disk another word",
+            "`any` is reserved, because it matches every device class: choose another name for the \
+             disk's device class",
         ));
     }
     let unknown = || {
@@ -305,9 +311,11 @@ pub(super) async fn change_disk(
     let refusal = match reply {
         Ok((reply, _)) => reply.refusal,
         Err(CallError::Refused(why)) if why.code == RefusalCode::BadRequest => {
-            "it is too old for that: upgrade it".to_owned()
+            "its version does not support this command: upgrade it".to_owned()
         }
-        Err(error) => format!("{error}; see `mooseng chunkserver disks`, and repeat the command"),
+        Err(error) => format!(
+            "{error}; check `mooseng chunkserver disks`, and run the command again"
+        ),
     };
     if !refusal.is_empty() {
         return Err(Failure::not_now(format!(

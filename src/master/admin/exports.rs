@@ -64,7 +64,8 @@ pub(super) async fn create_volume(
     .await;
     made.map_err(|failure| Failure {
         message: format!(
-            "{}; only a new or empty directory can become a volume, inside at most 15 others",
+            "{}; only a new or empty directory can become a volume, and it can be nested in at \
+             most 15 other volumes",
             failure.message
         ),
         ..failure
@@ -100,12 +101,12 @@ pub(super) async fn allow_acls(
     if attr.inode != attr.volume && attr.inode != ROOT.get() {
         let what = String::from_utf8_lossy(&request.path);
         return Err(Failure::invalid(format!(
-            "/{what} is no volume: name one of `mooseng volume list`, or /"
+            "/{what} is not a volume: specify / or a volume from `mooseng volume list`"
         )));
     }
     let (_, _, outcome) = shared.propose(pb::proposal::Kind::AllowAcls(attr.volume)).await?;
     if outcome.errno != 0 {
-        return Err(Failure::not_found("the volume was removed meanwhile"));
+        return Err(Failure::not_found("the volume was removed in the meantime"));
     }
     Ok(AccessReply::default())
 }
@@ -146,7 +147,7 @@ pub(super) async fn remove_volume(
         (view.get::<Volumes>(&InodeId(attr.inode)).map_err(broken)?, name)
     else {
         return refused(format!(
-            "/{what} is no volume that can be removed from here: see `mooseng volume list`"
+            "/{what} is not a volume that can be removed from here: see `mooseng volume list`"
         ));
     };
     let exports = access::rows::<Exports>(shared, &view, &Vec::new())?;
@@ -208,7 +209,8 @@ pub(super) fn vet_name(of: &str, name: &str) -> Result<(), Failure> {
     let is_allowed = |c: char| c.is_alphanumeric() || "._-:".contains(c);
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.chars().all(is_allowed) {
         return Err(Failure::invalid(format!(
-            "the name of {of} has 1 to {NAME_BYTES_MAX} letters, digits and . _ - :"
+            "the name of {of} must be 1 to {NAME_BYTES_MAX} characters long, using only letters, \
+             digits and . _ - :"
         )));
     }
     Ok(())
@@ -220,7 +222,7 @@ fn checked(export: Option<pb::ExportRow>) -> Result<pb::ExportRow, Failure> {
     vet_name("an export", &export.name)?;
     if export.from.len() > NETWORKS_MAX {
         return Err(Failure::invalid(format!(
-            "an export is for at most {NETWORKS_MAX} networks: join some of them"
+            "an export can allow at most {NETWORKS_MAX} networks: merge some of them"
         )));
     }
     for text in &mut export.from {
@@ -238,19 +240,22 @@ fn checked(export: Option<pb::ExportRow>) -> Result<pb::ExportRow, Failure> {
         && (!squash || user.uid == 0 || user.gid == 0)
     {
         return Err(Failure::invalid(
-            "--all-as needs a user and a group other than 0, and excludes --root".to_owned(),
+            "--all-as needs a non-zero user and group, and cannot be combined \
+             with --root".to_owned(),
         ));
     }
     let is_limited =
         export.grant.is_some_and(|it| it.squash || it.read_only) || !export.from.is_empty();
     if export.manages && is_limited {
         return Err(Failure::invalid(
-            "an export with --manage can make others, so it takes no --ro, --no-root, --all-as or --from",
+            "an export with --manage can create other exports, so it cannot be restricted with \
+             --ro, --no-root, --all-as or --from",
         ));
     }
     if export.sends && export.grant.is_none_or(|it| it.squash || !it.read_only) {
         return Err(Failure::invalid(
-            "an export with --send reads all files and changes none, so it takes no --rw, --no-root or --all-as",
+            "an export with --send has read-only access to all files, so it cannot be combined \
+             with --rw, --no-root or --all-as",
         ));
     }
     Ok(export)
@@ -270,7 +275,7 @@ pub(super) async fn create(
     let (view, attr) = files::resolve(shared, request.base, &request.path).await?;
     if attr.volume != attr.inode && attr.inode != ROOT.get() {
         let text = format!(
-            "{} is no volume: see `mooseng volume create`",
+            "{} is not a volume: see `mooseng volume create`",
             String::from_utf8_lossy(&request.path)
         );
         return Err(Failure::not_now(text));
@@ -323,7 +328,8 @@ pub(super) async fn set(
     };
     if fixed(&new) != fixed(&old) || (new.manages, new.sends) != (old.manages, old.sends) {
         return Err(Failure::invalid(
-            "an export keeps its volume, and whether it has --all-as, --manage or --send: create another one"
+            "you cannot change an export's volume, or add or remove --all-as, --manage or --send: \
+             create a new export"
                 .to_owned(),
         ));
     }
@@ -377,11 +383,13 @@ async fn change(shared: &Arc<Shared>, name: &str, command: Kind) -> Result<(), F
     Errno::check(outcome.errno).map_err(|errno| match errno {
         Errno::EEXIST => Failure::new(
             Code::AlreadyExists,
-            format!("export {name} exists already: choose another name, or remove it"),
+            format!("export {name} already exists: choose another name, or remove it"),
         ),
         Errno::ENOENT => {
             Failure::not_found(format!("there is no export {name}: see `mooseng export list`"))
         }
-        _ => Failure::not_now(format!("export {name} has just been changed: repeat the command")),
+        _ => Failure::not_now(format!(
+            "export {name} was changed concurrently: run the command again"
+        )),
     })
 }

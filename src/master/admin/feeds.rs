@@ -25,7 +25,7 @@ const LOOKED_AT_EVERY: Duration = Duration::from_millis(5);
 pub(super) fn describe(request: &pb::FeedRequest) -> Option<String> {
     let Some(Kind::BytesMax(bytes_max)) = request.kind else { return None };
     let state = if bytes_max == 0 { "off" } else { "on" };
-    Some(format!("switched the feed of {} {state}", text(&request.path)))
+    Some(format!("turned {state} the change feed for {}", text(&request.path)))
 }
 
 pub(super) async fn carry_out(
@@ -65,10 +65,11 @@ async fn switch(shared: &Shared, volume: u64, bytes_max: u64) -> Result<(), Fail
         Ok(()) => {}
         Err(Errno::ENOSPC) => {
             return Err(Failure::not_now(format!(
-                "the cluster has {FEEDS_MAX} feeds: switch one off, or use that of a volume around them"
+                "the cluster has reached its limit of {FEEDS_MAX} change feeds: turn one off, or \
+                 use a single feed on a parent volume"
             )));
         }
-        Err(_) => return Err(Failure::not_found("the volume was removed meanwhile")),
+        Err(_) => return Err(Failure::not_found("the volume was removed in the meantime")),
     }
     // In a small cluster the feed then records at once.
     feeds::step(shared).await?;
@@ -86,7 +87,7 @@ async fn read(shared: &Shared, dir: u64, mut asked: pb::FeedRead) -> Result<Feed
         let applied = shared.applied.notified();
         let view = shared.raft.view();
         let found = shared.raft.read_aside(move || read_feed(&view, dir, &asked)).await;
-        let found = found.ok_or_else(|| Failure::new(Code::Unavailable, "this master stops"))?;
+        let found = found.ok_or_else(|| Failure::new(Code::Unavailable, "this master is shutting down"))?;
         let (reply, has_more) = found.map_err(shared.stops())?;
         if reply.errno != 0 || !reply.changes.is_empty() || seam::now() >= until {
             return Ok(reply);

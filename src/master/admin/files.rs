@@ -78,7 +78,7 @@ pub(super) fn walk(
         let failed = |errno| Failure::errno(&String::from_utf8_lossy(path), errno);
         Errno::check(result.errno).map_err(failed)?;
         let Some(pb::query_result::Result::Attr(attr)) = result.result else {
-            return Err(Failure::new(Code::Internal, "the namespace gave no attributes"));
+            return Err(Failure::new(Code::Internal, "the metadata lookup returned no attributes"));
         };
         let Some(name) = names.next() else { return Ok(Walk::End(attr)) };
         query = pb::query::Query::Lookup(pb::LookupQuery { parent: attr.inode, name });

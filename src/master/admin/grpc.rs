@@ -57,7 +57,7 @@ impl AdminServer {
 
     async fn open(admin: Admin, listen: &str) -> io::Result<AdminServer> {
         let context = |error: io::Error| {
-            io::Error::new(error.kind(), format!("listen on {listen} (gRPC): {error}"))
+            io::Error::new(error.kind(), format!("cannot listen on {listen} (gRPC): {error}"))
         };
         let listener = TcpListener::bind(listen).await.map_err(context)?;
         let local = listener.local_addr().map_err(context)?;
@@ -88,7 +88,7 @@ impl AdminServer {
                 never = accept(listener, shared, accepted) => match never {},
             };
             if let Err(error) = served {
-                tracing::error!(%error, "the gRPC service ended");
+                tracing::error!(%error, "the gRPC service stopped");
             }
         });
         Ok(AdminServer { local, stop, serving })
@@ -123,7 +123,7 @@ async fn accept(
             Ok(new) => new,
             Err(error) => {
                 if !std::mem::replace(&mut is_failing, true) {
-                    tracing::warn!(%error, "gRPC connection not accepted, trying again");
+                    tracing::warn!(%error, "failed to accept a gRPC connection, retrying");
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
@@ -142,7 +142,7 @@ async fn accept(
             let Ok(Ok((io, caller))) = greeted else { return };
             match room.try_acquire_owned() {
                 Ok(permit) => _ = accepted.send(Bounded::new(io, caller, permit)).await,
-                Err(_) => tracing::warn!(%from, "too many gRPC connections; a new one is closed"),
+                Err(_) => tracing::warn!(%from, "too many gRPC connections; closing the new one"),
             }
         });
     }

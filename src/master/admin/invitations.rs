@@ -34,13 +34,13 @@ pub(super) async fn invite(
         (NodeRole::Master | NodeRole::Chunkserver, true) | (NodeRole::Client, false) => {}
         _ => {
             return Err(Failure::invalid(
-                "invite a master, a chunkserver, or a mount with its export",
+                "an invitation must be for a master, a chunkserver, or a mount with an export",
             ));
         }
     }
     if !(1..=VALID_MS_MAX).contains(&request.valid_ms) {
         return Err(Failure::invalid(
-            "an invitation must expire: give it a time of at most a year",
+            "an invitation must expire: specify a validity period of at most one year",
         ));
     }
     authority::round(shared).await?;
@@ -57,10 +57,12 @@ pub(super) async fn invite(
         authority::propose(shared, Kind::Invite(pb::InviteCmd { invitation, rotate })).await?;
     Errno::check(outcome.errno).map_err(|errno| match errno {
         Errno::ENOSPC => {
-            Failure::not_now("too many invitations are open: end the earlier ones with --rotate")
+            Failure::not_now(
+                "too many outstanding invitations: revoke the earlier ones with --rotate"
+            )
         }
         _ => Failure::not_found(format!(
-            "there is no export {export}: name one of `mooseng export list` with --export"
+            "there is no export {export}: use --export to specify one from `mooseng export list`"
         )),
     })?;
     let masters = authority::read(shared)?.roster.unwrap_or_default().masters;
@@ -74,8 +76,9 @@ pub(super) async fn invite(
 fn has_ended(role: NodeRole) -> Failure {
     let role = role.word();
     refused(format!(
-        "the token has ended: it has expired, was rotated, or has admitted its one master; get a new one \
-         with `mooseng invite {role}`, or for a daemon that you start by hand with `mooseng token`"
+        "the join token is no longer valid: it expired, was rotated, or was already used by a \
+         master; get a new one with `mooseng invite {role}`, or with `mooseng token` if you start \
+         the daemon manually"
     ))
 }
 
@@ -107,7 +110,7 @@ pub(super) async fn redeem(
     let command = pb::RedeemCmd { hash: fingerprint(&request.token), party: Some(party) };
     let outcome = authority::propose(shared, Kind::Redeem(command)).await?;
     Errno::check(outcome.errno).map_err(|_| has_ended(request.role()))?;
-    tracing::info!(role = request.role().word(), key, from, "an invited process is admitted");
+    tracing::info!(role = request.role().word(), key, from, "admitted an invited process");
     Ok(())
 }
 

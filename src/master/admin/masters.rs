@@ -28,7 +28,7 @@ pub(super) async fn add_master(shared: &Shared, address: &str) -> Result<u64, Fa
         let row = row.transpose().map_err(shared.stops())?.flatten();
         if row.as_ref().is_some_and(|row| row.observer) {
             let text = format!(
-                "the master at {address} is an observer: to give it a vote, start it in an empty \
+                "the master at {address} is an observer: to make it a voter, start it in an empty \
                  directory without --observer"
             );
             return Err(Failure::not_now(text));
@@ -48,13 +48,14 @@ pub(super) async fn add_master(shared: &Shared, address: &str) -> Result<u64, Fa
             }
             _ if seam::now() < give_up && shared.raft.is_leader() => {}
             Some(member) => {
-                let text = format!("{} at {address} is still catching up: ask again", member.node);
+                let text = format!("{} at {address} is still catching up: try again", member.node);
                 return Err(Failure::not_now(text));
             }
             None => {
                 let text = format!(
-                    "no master at {address} asks to be admitted: start one there with an empty \
-                     data directory and --join with the word of `mooseng token master`"
+                    "no master at {address} is waiting to be admitted: start one there with an \
+                     empty data directory and --join TOKEN, using a token from `mooseng \
+                     token master`"
                 );
                 return Err(Failure::not_now(text));
             }
@@ -66,7 +67,9 @@ pub(super) async fn add_master(shared: &Shared, address: &str) -> Result<u64, Fa
 pub(super) async fn remove_master(shared: &Shared, node: NodeId) -> Result<u64, Failure> {
     let known = linearizable_view(shared).await?.get::<Masters>(&node);
     if known.map_err(shared.stops())?.is_none() {
-        return Err(Failure::not_found(format!("there never was a master {node}")));
+        return Err(Failure::not_found(format!(
+            "master {node} has never been part of this cluster"
+        )));
     }
     let has_identity = authority::gate(shared, &shared.raft.view())?.is_some();
     if has_identity {

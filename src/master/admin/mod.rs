@@ -113,7 +113,9 @@ impl Admin {
             // The box keeps the futures of all callers small, and their types shallow.
             let carry_out = Box::pin(self.caller.carry_out(&self.shared, call, &self.user));
             let panicked =
-                |panic| Failure::new(Code::Internal, format!("the leader has a bug: {panic}"));
+                |panic| Failure::new(Code::Internal, format!(
+                    "internal error in the leader: {panic}"
+                ));
             return seam::contain(carry_out).await.map_err(panicked)?;
         }
         if let Call::Masters(request) = call {
@@ -121,10 +123,10 @@ impl Admin {
             return Ok(Answer::Masters(orders::carry_out(&self.shared, request).await?));
         }
         let Some((node, address)) = self.shared.raft.leader() else {
-            return Err(Failure::new(Code::Unavailable, "no leader is known: is a majority up?"));
+            return Err(Failure::new(Code::Unavailable, "no leader is known: check that a quorum of masters is running"));
         };
         if node == self.shared.raft.node() {
-            let text = "the leader has just been elected: ask again";
+            let text = "the leader was only just elected: try again";
             return Err(Failure::new(Code::Unavailable, text));
         }
         mark!("administration passed on to the leader");
@@ -145,7 +147,7 @@ impl Admin {
             Err(CallError::Refused(refusal)) if refusal.code == RefusalCode::Denied => {
                 return Err(Failure::new(
                     Code::Unavailable,
-                    "this master was removed from its group",
+                    "this master was removed from the cluster",
                 ));
             }
             Err(CallError::Refused(refusal)) => return Err(refusal.into()),
@@ -157,7 +159,7 @@ impl Admin {
         };
         match (Code::from_i32(answer.code), answer.answer) {
             (Code::Ok, Some(answer)) => Ok(answer),
-            (Code::Ok, None) => Err(Failure::new(Code::Internal, "the leader's answer is empty")),
+            (Code::Ok, None) => Err(Failure::new(Code::Internal, "the leader's reply is empty")),
             (code, _) => Err(Failure::new(code, answer.message)),
         }
     }
@@ -208,7 +210,7 @@ pub(super) async fn forwarded(
     let request = request.decode::<calls::Admin>()?;
     must_lead(shared)?;
     let Some(call) = request.call else {
-        return Err(Refusal::new(RefusalCode::BadRequest, "the administration call is empty"));
+        return Err(Refusal::new(RefusalCode::BadRequest, "the admin request is empty"));
     };
     let caller = Caller::of_frame(shared, peer, &call, request.caller).await?;
     let answer = match caller.carry_out(shared, call, &request.user).await {
@@ -221,7 +223,7 @@ pub(super) async fn forwarded(
 }
 
 fn unexpected(answer: &Answer) -> Status {
-    Status::internal(format!("the leader's answer does not fit the call: {answer:?}"))
+    Status::internal(format!("the leader's reply does not match the request: {answer:?}"))
 }
 
 /// Refuses a call that needs rules which the masters do not use yet.
@@ -235,7 +237,7 @@ fn vet_rules(shared: &Shared, needed: mooseng_core::posix::Feature) -> Result<()
 /// Why the masters do not use the newest rules. `remedy` is for masters of an older version.
 fn why_old_rules(shared: &Shared, remedy: &str) -> String {
     if shared.raft.is_upgrade_held() {
-        return "the upgrade is held, so new features are off: see `mooseng upgrade status`"
+        return "the upgrade is on hold, so new features are disabled: see `mooseng upgrade status`"
             .to_owned();
     }
     format!("not all masters run this version: {remedy}")

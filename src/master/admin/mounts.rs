@@ -17,7 +17,7 @@ pub(super) async fn evict(shared: &Arc<Shared>, session: SessionId) -> Result<u6
         Some(row) if row.ended && row.leftover.is_none() => {}
         Some(_) => _ = sessions::end(shared, session, sessions::Ending::Forced).await?,
         None => {
-            let text = format!("there is no mount {session}: see `mooseng mounts`");
+            let text = format!("there is no client {session}: see `mooseng mounts`");
             return Err(Failure::not_found(text));
         }
     }

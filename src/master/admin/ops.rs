@@ -24,7 +24,7 @@ pub(super) async fn carry_out(
         shared.monitor.happened(
             "command",
             pb::Severity::Note,
-            &format!("an administrator has {change}"),
+            &format!("an administrator {change}"),
         );
     }
     Ok(answer)
@@ -35,29 +35,29 @@ pub(super) fn describe(call: &Call) -> Option<String> {
     use pb::access_request::Kind;
     let export = |row: &Option<pb::ExportRow>| row.clone().unwrap_or_default().name;
     Some(match call {
-        Call::AddMaster(it) => format!("given a vote to the master at {}", it.address),
+        Call::AddMaster(it) => format!("promoted the master at {} to voter", it.address),
         Call::RemoveMaster(it) => format!("removed master m{}", it.node),
         Call::DrainServer(it) if it.cancel => {
-            format!("ended the drain of chunkserver s{}", it.server)
+            format!("cancelled the drain of chunkserver s{}", it.server)
         }
-        Call::DrainServer(it) => format!("begun to drain chunkserver s{}", it.server),
+        Call::DrainServer(it) => format!("started draining chunkserver s{}", it.server),
         Call::RemoveServer(it) => format!("removed chunkserver s{}", it.server),
         Call::CreateClass(it) => format!("created or changed class {}", it.name),
         Call::RemoveClass(it) => format!("removed class {}", it.name),
-        Call::LoseRegion(it) => format!("given up region {}", it.region),
-        Call::OrderRegions(it) => format!("ordered the regions: {}", it.regions.join(", ")),
-        Call::LimitRegion(it) => format!("changed the limit of region {}", it.region),
-        Call::Evict(it) => format!("evicted mount x{}", it.session),
+        Call::LoseRegion(it) => format!("declared region {} lost", it.region),
+        Call::OrderRegions(it) => format!("set the region order to {}", it.regions.join(", ")),
+        Call::LimitRegion(it) => format!("changed the rate limit for region {}", it.region),
+        Call::Evict(it) => format!("evicted client x{}", it.session),
         Call::Access(it) => match it.kind.as_ref()? {
-            Kind::CreateAuthority(_) => "given the cluster an identity".to_owned(),
-            Kind::Enforce(_) => "made the cluster refuse strangers".to_owned(),
-            Kind::Rotate(_) => "renewed the cluster's root".to_owned(),
+            Kind::CreateAuthority(_) => "created the cluster's certificate authority".to_owned(),
+            Kind::Enforce(_) => "disabled unauthenticated access".to_owned(),
+            Kind::Rotate(_) => "rotated the cluster's root certificate".to_owned(),
             Kind::Invite(it) => format!("invited a {}", it.role().word()),
             Kind::AddReader(it) if it.administers => {
-                "made an administrator's credential".to_owned()
+                "created an administrator's credential".to_owned()
             }
-            Kind::AddReader(it) => format!("made a credential for the reader {}", it.name),
-            Kind::Revoke(_) => "revoked a key".to_owned(),
+            Kind::AddReader(it) => format!("created the read-only credential {}", it.name),
+            Kind::Revoke(_) => "revoked an identity key".to_owned(),
             Kind::Admit(it) => it.confirmed.then(|| "admitted a process".to_owned())?,
             Kind::CreateVolume(it) => {
                 format!("created volume {}", String::from_utf8_lossy(&it.path))
@@ -65,30 +65,30 @@ pub(super) fn describe(call: &Call) -> Option<String> {
             Kind::RemoveVolume(it) => {
                 format!("removed volume {}", String::from_utf8_lossy(&it.path))
             }
-            Kind::AllowAcls(it) => format!("allowed ACLs in {}", String::from_utf8_lossy(&it.path)),
+            Kind::AllowAcls(it) => format!("enabled ACLs in {}", String::from_utf8_lossy(&it.path)),
             Kind::CreateExport(it) => format!("created export {}", export(&it.export)),
             Kind::AddCredential(it) => {
-                format!("made a credential for export {}", export(&it.export))
+                format!("created a credential for export {}", export(&it.export))
             }
             Kind::SetExport(it) => format!("changed export {}", export(&it.export)),
             Kind::RemoveExport(it) => format!("removed export {}", it.name),
             Kind::AddAccessKey(it) | Kind::AddLimitedKey(it) => {
-                format!("made the S3 key {} for export {}", it.id, it.export)
+                format!("created the S3 access key {} for export {}", it.id, it.export)
             }
-            Kind::RevokeAccessKey(id) => format!("revoked the S3 key {id}"),
+            Kind::RevokeAccessKey(id) => format!("revoked the S3 access key {id}"),
             Kind::List(_) | Kind::ListPage(_) | Kind::Token(_) | Kind::ListAccessKeys(_) => {
                 return None;
             }
         },
         Call::DrainDisk(it) => {
-            let verb = if it.cancel { "ended" } else { "begun" };
+            let verb = if it.cancel { "cancelled" } else { "started" };
             let disk = Uuid::from_bytes(&it.disk)?;
-            format!("{verb} the drain of disk {disk} of chunkserver s{}", it.server)
+            format!("{verb} the drain of disk {disk} on chunkserver s{}", it.server)
         }
         Call::Maintain(it) => {
-            let verb = if it.for_ms == 0 { "ended" } else { "begun" };
+            let verb = if it.for_ms == 0 { "ended" } else { "started" };
             let servers: Vec<_> = it.servers.iter().map(|server| format!("s{server}")).collect();
-            format!("{verb} the maintenance of {}", servers.join(", "))
+            format!("{verb} maintenance on {}", servers.join(", "))
         }
         Call::SetUpkeep(it) => upkeep::describe(it)?,
         Call::FinishRestore(it) => it.confirmed.then(|| "finished the restore".to_owned())?,

@@ -10,7 +10,7 @@ pub(super) async fn carry_out(
     request: pb::MastersRequest,
 ) -> Result<pb::MastersReply, Failure> {
     let order = MasterOrder::try_from(request.order)
-        .map_err(|_| Failure::invalid("this master does not know the order: upgrade it"))?;
+        .map_err(|_| Failure::invalid("this master does not support the command: upgrade it"))?;
     if order == MasterOrder::Finalize {
         vet_finalize(&shared.raft.order_all(MasterOrder::Report).await?)?;
     }
@@ -25,7 +25,7 @@ fn vet_finalize(before: &pb::MastersReply) -> Result<(), Failure> {
 
     for master in &before.masters {
         let remedy = match &master.report {
-            _ if !master.answers => "does not answer: start it, or remove it",
+            _ if !master.answers => "is not responding: start it, or remove it",
             Some(report) if report.rules_known == newest => continue,
             _ => "runs an older version: upgrade it first",
         };
@@ -38,7 +38,7 @@ fn vet_finalize(before: &pb::MastersReply) -> Result<(), Failure> {
 /// What the order does to the cluster, for the events.
 pub(super) fn describe(request: &pb::MastersRequest) -> Option<String> {
     match request.order() {
-        MasterOrder::Hold => Some("held the upgrade".to_owned()),
+        MasterOrder::Hold => Some("put the upgrade on hold".to_owned()),
         MasterOrder::Finalize => Some("finalized the upgrade".to_owned()),
         MasterOrder::Report | MasterOrder::Scrub => None,
     }

@@ -34,14 +34,15 @@ pub(super) async fn carry_out(
     let broken = shared.stops();
     if !shared.raft.view().get::<Counters>(&0).map_err(broken)?.unwrap_or_default().counted {
         let text =
-            "the leader is still counting the files from before the upgrade: try again in a minute";
+            "the leader is still counting the files that predate the upgrade: try again in \
+             a minute";
         return Err(Failure::not_now(text));
     }
     if let Some(change) = request.rates {
         vet_rules(shared, Feature::Rates)?;
         let command = Kind::Rates(pb::RatesCmd { volume, change: Some(change) });
         Errno::check(usage::commit(shared, command).await?.errno)
-            .map_err(|_| Failure::not_found("the volume was removed meanwhile"))?;
+            .map_err(|_| Failure::not_found("the volume was removed in the meantime"))?;
         // Each mount that may write gets its part before the call returns.
         flush_mounts(shared, volume).await?;
     }
@@ -49,7 +50,7 @@ pub(super) async fn carry_out(
         let pb::QuotaRequest { bytes, inodes, owner, .. } = request;
         new_quotas::set(shared, pb::LimitCmd { volume, bytes, inodes, owner, lenient: true })
             .await?
-            .map_err(|_| Failure::not_found("the volume was removed meanwhile"))?;
+            .map_err(|_| Failure::not_found("the volume was removed in the meantime"))?;
         if request.owner.is_some() {
             // In a small cluster the reply then has the whole use.
             usage::commit(shared, Kind::CountOwners(true)).await?;

@@ -52,12 +52,13 @@ pub(super) fn vet_policy(
         _ if fit >= width as usize => Ok(()),
         false if home.is_empty() => Ok(()),
         true => Err(Failure::not_now(format!(
-            "{data}+{parity} survives a region only with at most {parity} shards in each, and \
-             the regions take {fit} of its {width}: add a region or chunkservers, or choose more \
-             parity"
+            "{data}+{parity} survives the loss of a region only with at most {parity} shards per \
+             region, and the regions can hold only {fit} of its {width} shards: add a region or \
+             chunkservers, or choose more parity"
         ))),
         false => Err(Failure::not_now(format!(
-            "{data}+{parity} needs {width} chunkservers, region {home} has {fit}: add some, or choose a narrower class"
+            "{data}+{parity} needs {width} chunkservers, but region {home} has {fit}: add \
+             chunkservers, or choose a narrower layout"
         ))),
     }
 }
@@ -68,7 +69,8 @@ fn vet_copies(servers: &Servers, layout: pb::Layout, policy: &pb::Policy) -> Res
         vet_region(servers, region)?;
         if *region == policy.home || policy.copies[..nth].contains(region) {
             let text = format!(
-                "region {region} is named twice: copy to other regions than the home, once each"
+                "region {region} is specified twice: each region for remote replicas must be \
+                 listed once and differ from the home region"
             );
             return Err(Failure::invalid(text));
         }
@@ -83,7 +85,8 @@ fn vet_copies(servers: &Servers, layout: pb::Layout, policy: &pb::Policy) -> Res
         let pb::Layout { data, parity } = layout;
         if has < data as usize {
             return Err(Failure::not_now(format!(
-                "a copy of {data}+{parity} needs {data} chunkservers, region {region} has {has}: add some, or choose a narrower class"
+                "a remote replica of {data}+{parity} needs {data} chunkservers, but region \
+                 {region} has {has}: add chunkservers, or choose a narrower layout"
             )));
         }
     }
@@ -114,7 +117,8 @@ pub(super) async fn lose(
     }
     if let Some(server) = heard() {
         return Err(Failure::not_now(format!(
-            "chunkserver {server} of region {region} is not silent: drain it instead, or stop it first"
+            "chunkserver {server} in region {region} is still reachable: drain it instead, or stop \
+             it first"
         )));
     }
     for command in new_homes(shared, &view, &request)? {
@@ -137,7 +141,7 @@ fn new_homes(
         let Some(old) = policy.filter(|policy| policy.home == request.region) else { continue };
         if request.home.is_empty() || request.home == request.region {
             return Err(Failure::not_now(format!(
-                "class {name} is at home in {}: name another region with --home",
+                "class {name} has {} as its home region: specify a new one with --home",
                 old.home
             )));
         }
@@ -159,12 +163,12 @@ pub(super) async fn order(shared: &Shared, request: pb::RegionOrder) -> Result<u
             || !masters.iter().any(|master| master.voter && master.region == *region)
         {
             let text = format!(
-                "no master with a vote has the label region={name}: see `mooseng region list`"
+                "no voter has the label region={name}: see `mooseng region list`"
             );
             return Err(Failure::not_found(text));
         }
         if request.regions[..nth].contains(region) {
-            let text = format!("region {name} is named twice: name each region once");
+            let text = format!("region {name} is specified twice: list each region once");
             return Err(Failure::invalid(text));
         }
     }
@@ -179,7 +183,8 @@ pub(super) async fn limit(shared: &Shared, request: pb::RegionLimit) -> Result<u
     }
     if (1..RATE_MIN).contains(&request.bytes_per_second) {
         let text = format!(
-            "a limit is at least {RATE_MIN} bytes per second: name a higher one, or 0 for none"
+            "the rate limit must be at least {RATE_MIN} bytes per second: specify a higher one, or \
+             0 for no limit"
         );
         return Err(Failure::invalid(text));
     }

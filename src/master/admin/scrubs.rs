@@ -28,7 +28,8 @@ pub(super) async fn carry_out(
     if request.chunks.is_empty() {
         let (view, attr) = files::resolve(shared, request.base, &request.path).await?;
         let text = format!(
-            "the path has more than {ROWS_MAX} names and extents, or {LISTED_MAX} chunks: name a part of it, or use `mooseng chunkserver scrub`"
+            "the path contains more than {ROWS_MAX} entries and extents, or more than {LISTED_MAX} \
+             chunks: specify a smaller subtree, or use `mooseng chunkserver scrub`"
         );
         reply.chunks = shared
             .aside(move || chunks_below(&view, InodeId(attr.inode)))
@@ -37,7 +38,7 @@ pub(super) async fn carry_out(
         return Ok(reply);
     }
     if request.chunks.len() > CHUNKS_MAX {
-        return Err(Failure::invalid(format!("a call checks at most {CHUNKS_MAX} chunks")));
+        return Err(Failure::invalid(format!("one request can check at most {CHUNKS_MAX} chunks")));
     }
     let view = linearizable_view(shared).await?;
     let mut checks = Vec::new();

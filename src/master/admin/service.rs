@@ -115,7 +115,7 @@ impl Admin {
                 return Err(failure.into());
             }
             Ok(Err(failure)) => failure.message,
-            Err(_) => "the leader is silent".to_owned(),
+            Err(_) => "the leader is not responding".to_owned(),
         };
         self.caller.vet_alone(&self.shared, &call, &why)?;
         Ok(Err(why))
@@ -123,7 +123,7 @@ impl Admin {
 
     fn answer_health(&self, request: &Request<pb::HealthRequest>) -> Response<pb::HealthReply> {
         let reason = match self.shared.raft.leader() {
-            _ if self.shared.raft.is_quarantined() => "this master rebuilds its tables".to_owned(),
+            _ if self.shared.raft.is_quarantined() => "this master is rebuilding its metadata".to_owned(),
             Some(_) => String::new(),
             None => "no leader is known".to_owned(),
         };

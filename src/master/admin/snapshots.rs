@@ -28,10 +28,10 @@ pub(super) fn describe(request: &pb::SnapshotRequest) -> Option<String> {
         Kind::Lock(lock) => {
             format!("locked the snapshot {} of /{path} for {}", text(&lock.name), span(lock.for_ms))
         }
-        Kind::Take(new) => format!("taken the snapshot {} of /{path}", text(&new.name)),
+        Kind::Take(new) => format!("took the snapshot {} of /{path}", text(&new.name)),
         Kind::Delete(name) => format!("deleted the snapshot {} of /{path}", text(name)),
-        Kind::Schedule(_) => format!("changed the schedule of snapshots of /{path}"),
-        Kind::History(_) => format!("changed the history that /{path} keeps"),
+        Kind::Schedule(_) => format!("changed the snapshot schedule for /{path}"),
+        Kind::History(_) => format!("changed the history settings for /{path}"),
         Kind::EmptyTrash(_) => "emptied the trash".to_owned(),
         Kind::Purge(_) | Kind::Mark(_) | Kind::Expire(_) | Kind::Release(_) => return None,
     })
@@ -68,7 +68,7 @@ pub(super) async fn carry_out(
         Kind::Take(pb::SnapshotRow { name, .. })
         | Kind::Lock(pb::SnapshotLock { name, .. })
         | Kind::Delete(name) => name.clone(),
-        Kind::Sent(_) => "of this sender any more".into(),
+        Kind::Sent(_) => "for this backup job any more".into(),
         _ => Default::default(),
     };
     let is_for_store =
@@ -117,20 +117,23 @@ fn vet(shared: &Shared, volume: u64, kind: &Kind) -> Result<(), Failure> {
         Kind::Schedule(kept)
             if row.stage() == pb::VolumeStage::Removing && *kept != Default::default() =>
         {
-            refused("the volume was removed, so it can get no schedule")
+            refused("the volume was removed, so it cannot have a snapshot schedule")
         }
         Kind::Take(new) if new.name == trash::NAME => {
-            refused("`trash` is the name of the trash in .snapshots: choose another one")
+            refused("the name `trash` is reserved for the trash in .snapshots: choose another name")
         }
         Kind::EmptyTrash(_) if volume != 0 => {
-            refused("the cluster has one trash for all volumes: name / to empty it")
+            refused("all volumes share one trash: specify / to empty it")
         }
         Kind::Take(_) if space::vet_growth(shared).is_err() => {
-            refused("the leader's disk is nearly full: delete snapshots, or make room there")
+            refused(
+                "the leader's disk is nearly full: delete snapshots, or free up space on that disk"
+            )
         }
         Kind::Take(_) => super::volumes::vet_ready(&row),
         Kind::Lock(lock) if lock.for_ms > lock_ms_max => refused(&format!(
-            "a lock lasts at most {}, not {}: name an earlier end, or raise snapshot_lock_ms_max in [limits] of the masters",
+            "a snapshot can be locked for at most {}, not {}: specify a shorter time, or raise \
+             snapshot_lock_ms_max in the masters' [limits]",
             span(lock_ms_max),
             span(lock.for_ms)
         )),
@@ -150,7 +153,8 @@ pub(super) fn vet_unlocked(shared: &Shared, snapshot: &pb::SnapshotRow) -> Resul
     match snapshot.locked_until_ns.saturating_sub(shared.raft.steady_ns()) {
         left_ns if !mooseng_core::guard!(LOCKED_SNAPSHOT_DELETED, left_ns > 0) => Ok(()),
         left_ns => Err(Failure::not_now(format!(
-            "the snapshot {} is locked for another {}: neither it nor its volume can be removed before",
+            "the snapshot {} is locked for another {}: neither it nor its volume can be removed \
+             until then",
             String::from_utf8_lossy(&snapshot.name),
             span(left_ns.next_multiple_of(1_000_000_000) / 1_000_000)
         ))),
@@ -164,7 +168,8 @@ fn vet_unused(shared: &Shared, snapshot: &pb::SnapshotRow) -> Result<(), Failure
     };
     let [name, path] = [&snapshot.name, &user.path].map(|it| String::from_utf8_lossy(it));
     Err(Failure::not_now(format!(
-        "volume {path} uses the snapshot {name}: wait until it is cloned, or remove it"
+        "volume {path} is using the snapshot {name}: wait for the clone to finish, or remove \
+         that volume"
     )))
 }
 
@@ -189,7 +194,7 @@ pub(super) fn failure(errno: Errno, volume: &[u8], name: &[u8]) -> Failure {
     let (code, text) = match errno {
         Errno::EEXIST => (
             Code::AlreadyExists,
-            format!("volume {volume} has a snapshot {name}: choose another name"),
+            format!("volume {volume} already has a snapshot {name}: choose another name"),
         ),
         Errno::ENOENT => (
             Code::NotFound,
@@ -197,20 +202,24 @@ pub(super) fn failure(errno: Errno, volume: &[u8], name: &[u8]) -> Failure {
         ),
         Errno::ENOSPC => (
             Code::FailedPrecondition,
-            format!("volume {volume} has {SNAPSHOTS_MAX} snapshots: delete some"),
+            format!(
+                "volume {volume} has reached the limit of {SNAPSHOTS_MAX} snapshots: delete some"
+            ),
         ),
         Errno::EPERM => (Code::FailedPrecondition, format!("the snapshot {name} is locked")),
         Errno::EBUSY => (
             Code::FailedPrecondition,
             format!(
-                "the leader must be able to delete its snapshot {name}: take another one, and lock that"
+                "the snapshot {name} cannot be locked, because the leader must be able to delete \
+                 it: take a new snapshot and lock that one"
             ),
         ),
-        Errno::ESTALE => (Code::NotFound, "the volume was removed meanwhile".to_owned()),
+        Errno::ESTALE => (Code::NotFound, "the volume was removed in the meantime".to_owned()),
         _ => (
             Code::InvalidArgument,
             format!(
-                "`{name}` cannot name a snapshot: give a file name of 1 to 255 bytes without /, other than . and .."
+                "`{name}` is not a valid snapshot name: use 1 to 255 bytes without /; . and .. are \
+                 not allowed"
             ),
         ),
     };

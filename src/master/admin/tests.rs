@@ -106,7 +106,7 @@ async fn classes_need_enough_servers() {
     }
     let failed = node.client.set_class(class_for("/", "wide")).await.unwrap_err();
     assert_eq!(failed.code(), Code::FailedPrecondition);
-    assert!(failed.message().contains("needs 6 chunkservers, the cluster has 0"), "{failed}");
+    assert!(failed.message().contains("needs 6 chunkservers, but the cluster has 0"), "{failed}");
     let classes = node.client.list_classes(pb::ListClassesRequest {}).await.unwrap().into_inner();
     let present = classes.default_class.expect("a default class");
     let same = pb::CreateClassRequest { layout: present.layout, ..class(&present.name, 1, 0) };
@@ -142,7 +142,7 @@ async fn drains_keep_enough_servers(mut node: Node, first: u64) {
     };
     let failed = drain(servers[0], false).await.unwrap_err();
     assert_eq!(failed.code(), Code::FailedPrecondition);
-    let why = "class default (1+1) needs 2 chunkservers, without s1 the cluster has 1";
+    let why = "class default (1+1) needs 2 chunkservers, but without s1 the cluster has 1";
     assert!(failed.message().contains(why), "{failed}");
     servers.push(register(&leader, 3).await);
     for _ in 0..2 {
@@ -152,7 +152,7 @@ async fn drains_keep_enough_servers(mut node: Node, first: u64) {
     assert_eq!(drain(99, false).await.unwrap_err().code(), Code::NotFound);
     for (server, code, why) in [
         (servers[1], Code::FailedPrecondition, "`mooseng chunkserver drain s2`"),
-        (99, Code::NotFound, "there never was a chunkserver s99"),
+        (99, Code::NotFound, "chunkserver s99 has never been part of this cluster"),
     ] {
         let failed =
             node.client.remove_server(pb::RemoveServerRequest { server }).await.unwrap_err();
@@ -204,7 +204,7 @@ async fn masters_join_and_leave_and_forward_calls() {
     first.master.stop().await;
     let seen = status(&mut second).await;
     assert_eq!((seen.leader, seen.masters.len()), (0, 2));
-    assert!(seen.warning.contains("this is what master m2 knows"), "{}", seen.warning);
+    assert!(seen.warning.contains("showing the local view of master m2"), "{}", seen.warning);
     let failed = second.client.create_class(class("three", 1, 2)).await.unwrap_err();
     assert!(matches!(failed.code(), Code::Unavailable | Code::Unknown), "{failed}");
 

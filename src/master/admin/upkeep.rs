@@ -39,7 +39,8 @@ pub(super) async fn backup(
         *asked = seam::now();
         view.clone()
     });
-    let text = "the backup was given up, because the leader has changed or its disk is nearly full: repeat it";
+    let text = "the metadata backup was aborted because the leader changed or its disk is nearly \
+                full: run it again";
     let view = view.ok_or_else(|| Failure::new(Code::Aborted, text))?;
     let bytes = mooseng_namespace::backup::PIECE_BYTES.min(shared.limits.snapshot_piece_bytes);
     let cut = seam::blocking(move || view.piece(&request.after, bytes)).await;
@@ -77,7 +78,9 @@ async fn begin(shared: &Arc<Shared>) -> Result<(u64, pb::BackupHead), Failure> {
     let backup = seam::rng::random_u64() | 1;
     let mut all = shared.backups.0.lock();
     if all.len() >= BACKUPS_MAX {
-        let text = format!("{BACKUPS_MAX} backups are under way: repeat this one later");
+        let text = format!(
+            "{BACKUPS_MAX} metadata backups are already in progress: try again later"
+        );
         return Err(Failure::new(Code::ResourceExhausted, text));
     }
     all.insert(backup, (view, seam::now()));
@@ -109,12 +112,15 @@ async fn end(shared: &Shared, backup: u64) {
 pub(super) fn describe(command: &pb::UpkeepCmd) -> Option<String> {
     Some(match command.kind? {
         Kind::KeepMs(ms) => {
-            format!("set the delay of freeing to {}", super::monitor::checks::span(ms))
+            format!("set the backup retention time to {}", super::monitor::checks::span(ms))
         }
-        Kind::MoveBytesPerSecond(limit) => format!("limited moves to {limit} bytes a second"),
-        Kind::DefaultMoveLimit(_) => "gave moves their default limit".to_owned(),
-        Kind::RepairBytesPerSecond(0) => "lifted the limit of repair".to_owned(),
-        Kind::RepairBytesPerSecond(limit) => format!("limited repair to {limit} bytes a second"),
+        Kind::MoveBytesPerSecond(limit) => format!(
+            "limited data moves to {limit} bytes per second"
+        ),
+        Kind::DefaultMoveLimit(_) => "reset the rate limit for data moves to \
+                                      its default".to_owned(),
+        Kind::RepairBytesPerSecond(0) => "removed the rate limit for repair".to_owned(),
+        Kind::RepairBytesPerSecond(limit) => format!("limited repair to {limit} bytes per second"),
         Kind::DefaultKeepMs(_) | Kind::BackupNs(_) | Kind::FreedEarlyNs(_) | Kind::Restoring(_) => {
             return None;
         }
@@ -130,7 +136,7 @@ pub(super) async fn set(shared: &Shared, command: pb::UpkeepCmd) -> Result<u64, 
     };
     vet_rules(shared, needed)?;
     if matches!(command.kind, None | Some(Kind::FreedEarlyNs(_) | Kind::Restoring(_))) {
-        return Err(Failure::invalid("the request names no setting"));
+        return Err(Failure::invalid("the request specifies no setting"));
     }
     shared.propose(pb::proposal::Kind::Upkeep(command)).await?;
     Ok(upkeep(shared).keep_ms())
@@ -160,8 +166,8 @@ pub(super) async fn finish_restore(
     if guard!(RESTORE_ENDS_WITHOUT_REPORTS, !rows.is_empty()) {
         let names = Vec::from_iter(rows.iter().map(|row| ServerId(row.id).to_string())).join(",");
         let text = format!(
-            "the replicas of {names} are not known yet: start these chunkservers with the setting \
-             `survivor` and wait, or add --lost {names} if they are gone"
+            "the replicas on {names} have not been reported yet: start these chunkservers with the \
+             `survivor` setting and wait, or add --lost {names} if they are permanently lost"
         );
         return Err(Failure::not_now(text));
     }
@@ -209,8 +215,8 @@ pub(super) fn status(shared: &Shared) -> Result<pb::UpkeepStatus, TableError> {
     let obstacle = |bytes, lacks_room| match (bytes, limit, is_calm, lacks_room) {
         (0, ..) | (_, 1.., true, false) => String::new(),
         (_, 0, ..) => "moves are paused".to_owned(),
-        (_, _, false, _) => "a chunkserver is silent, or repair is under way".to_owned(),
-        (.., true) => "the disks of that kind have no room, or are too few".to_owned(),
+        (_, _, false, _) => "a chunkserver is unreachable, or repair is in progress".to_owned(),
+        (.., true) => "that device class has too few disks or no free space".to_owned(),
     };
     let alive =
         leader.beats.all().filter(|(server, _)| leader.beats.alive(**server, &shared.limits));

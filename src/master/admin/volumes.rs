@@ -38,7 +38,7 @@ pub(super) fn text(path: &[u8]) -> String {
 pub(super) fn describe(request: &pb::VolumeRequest) -> Option<String> {
     match request.kind.as_ref()? {
         Kind::Create(_) => Some(format!("created volume {}", text(&request.path))),
-        Kind::Remove(_) => Some(format!("removed volume {} with its files", text(&request.path))),
+        Kind::Remove(_) => Some(format!("removed volume {} and its files", text(&request.path))),
         Kind::List(_) => None,
     }
 }
@@ -51,7 +51,7 @@ pub(super) async fn describe_claim(shared: &Shared, call: &Call) -> Option<Strin
     };
     let row = find(shared, (request.base, &request.path)).await.ok()?;
     (!row.claim.is_empty()).then(|| {
-        format!("removed volume {} of claim {} with its files", text(&row.path), row.claim)
+        format!("removed volume {} (claim {}) and its files", text(&row.path), row.claim)
     })
 }
 
@@ -101,7 +101,7 @@ async fn find(shared: &Shared, (base, path): (u64, &[u8])) -> Result<VolumeRow, 
     let (view, attr) = files::resolve(shared, base, path).await?;
     let row = view.get::<Volumes>(&InodeId(attr.inode)).map_err(shared.stops())?;
     row.ok_or_else(|| {
-        Failure::not_found(format!("{} is no volume: see `mooseng volume list`", text(path)))
+        Failure::not_found(format!("{} is not a volume: see `mooseng volume list`", text(path)))
     })
 }
 
@@ -166,9 +166,9 @@ pub(super) fn vet_ready(row: &VolumeRow) -> Result<(), Failure> {
         VolumeStage::Ready => return Ok(()),
         VolumeStage::Filling => "is still being cloned: see `mooseng volume show`",
         VolumeStage::Removing => {
-            "was removed, and its directory stays until its files and snapshots are gone"
+            "was removed; its directory remains until its files and snapshots have been deleted"
         }
-        VolumeStage::View => "only stands for a snapshot: use that",
+        VolumeStage::View => "is only a view of a snapshot: use the snapshot instead",
     };
     Err(Failure::not_now(format!("volume {} {why}", text(&row.path))))
 }
@@ -195,10 +195,10 @@ async fn create(
         || new.is_view != (row.stage() == VolumeStage::View)
     {
         let line =
-            format!("volume {} exists, and has another source: choose another name", text(place.1));
+            format!("volume {} already exists with a different source: choose another name", text(place.1));
         return Err(Failure::new(Code::AlreadyExists, line));
     } else if !row.recipe.is_empty() && !new.recipe.is_empty() && row.recipe != new.recipe {
-        let line = format!("volume {} exists with other parameters", text(place.1));
+        let line = format!("volume {} already exists with different parameters", text(place.1));
         return Err(Failure::new(Code::AlreadyExists, line));
     } else if row.stage() == VolumeStage::Filling {
         if let Some(old) = row.filling.filter(|it| it.errno != 0) {
@@ -227,27 +227,30 @@ async fn make(
 ) -> Result<(), Failure> {
     let names = Vec::from_iter(path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()));
     let (name, above) =
-        names.split_last().ok_or_else(|| Failure::invalid("a new volume needs a new name"))?;
+        names.split_last().ok_or_else(|| Failure::invalid(
+            "a new volume needs a name that is not in use"
+        ))?;
     let like = like(shared, new).await?;
     let (view, parent) = files::resolve(shared, base, &above.join(&b'/')).await?;
     let broken = shared.stops();
     let refused = |why| Err(Failure::not_now(why));
     vet_ready(&view.get::<Volumes>(&InodeId(parent.volume)).map_err(broken)?.unwrap_or_default())?;
     if !authority::is_enforced(shared, &view)? {
-        return refused("older programs ignore volumes: run `mooseng ca enforce` first");
+        return refused("older clients ignore volumes: run `mooseng ca enforce` first");
     } else if !view.get::<Counters>(&0).map_err(broken)?.unwrap_or_default().counted {
         return refused(
-            "the leader is still counting the files from before the upgrade: try again in a minute",
+            "the leader is still counting the files that predate the upgrade: try again in \
+             a minute",
         );
     } else if space::vet_growth(shared).is_err() {
-        return refused("the leader's disk is nearly full: make room there");
+        return refused("the leader's disk is nearly full: free up space on it");
     }
     let class = match &like.descent {
         _ if !new.class.is_empty() => classes::usable(shared, &view, &new.class)?,
         Some(source) => {
             let root = view.get::<Inodes>(&InodeId(source.volume)).map_err(broken)?;
             root.and_then(|it| it.attr)
-                .ok_or_else(|| Failure::not_found("the source has gone"))?
+                .ok_or_else(|| Failure::not_found("the source was removed"))?
                 .class
         }
         None => parent.class,
@@ -288,7 +291,7 @@ async fn make(
 async fn like(shared: &Shared, new: &pb::NewVolume) -> Result<VolumeRow, Failure> {
     if new.claim.len().max(new.recipe.len()) > CLAIM_BYTES_MAX {
         return Err(Failure::invalid(format!(
-            "a claim's name has at most {CLAIM_BYTES_MAX} bytes"
+            "a claim name is limited to {CLAIM_BYTES_MAX} bytes"
         )));
     }
     let mut row = VolumeRow {
@@ -323,7 +326,7 @@ async fn like(shared: &Shared, new: &pb::NewVolume) -> Result<VolumeRow, Failure
     if (1..bytes).contains(&new.limit.unwrap_or_default().bytes) {
         return Err(Failure::new(
             Code::OutOfRange,
-            format!("the source has {bytes} bytes: give the new volume at least so many"),
+            format!("the source holds {bytes} bytes: the new volume must be at least that large"),
         ));
     }
     row.set_stage(if new.is_view { VolumeStage::View } else { VolumeStage::Filling });

@@ -94,7 +94,7 @@ pub(crate) fn found(shared: &Shared, replica: &pb::ReplicaId, is_readable: bool)
             chunk = replica.chunk,
             generation = replica.r#gen,
             shard = replica.shard,
-            "bad replica, it is rebuilt elsewhere"
+            "found a bad replica; it will be rebuilt elsewhere"
         );
         leader.bad.by_chunk.entry(replica.chunk).or_default().insert(replica.key());
         let readable = &mut leader.bad.readable;

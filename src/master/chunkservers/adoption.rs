@@ -174,10 +174,12 @@ async fn commit(
     let former = ServerId(from);
     if from == 0 {
         mark!("needless replicas of an adopted disk doomed");
-        tracing::info!(%server, count, "replicas of an adopted disk are not needed, and are deleted");
+        tracing::info!(%server, count, "replicas on an adopted disk are no longer needed and will \
+                                        be deleted");
     } else {
         mark!("replicas moved with their disk");
-        tracing::info!(%server, %former, count, "replicas have moved with their disk, and count again");
+        tracing::info!(%server, %former, count, "replicas moved with their disk and are \
+                                                 available again");
     }
     Ok(())
 }

@@ -93,15 +93,15 @@ pub(crate) async fn refusal(
     let shares_a_disk = request.disks.iter().any(|one| row.disks.contains(&one.disk));
     let is_free = match at_its_address(shared, row).await {
         Answer::Process(peer) if peer.identity.incarnation != own && !shares_a_disk => {
-            let why = format!("chunkserver {server} runs at {} with other disks", row.address);
+            let why = format!("chunkserver {server} is running at {} with different disks", row.address);
             return Ok(Some(gate::keep_disks(&why)));
         }
         Answer::Process(peer) if peer.identity.incarnation != own => {
             mark!("copy of a running chunkserver refused");
             let why = format!(
-                "chunkserver {server} runs already at {}, so these data directories are a copy of \
-                 its own, and the copy is refused: stop one of the two, and start a further \
-                 chunkserver in new, empty directories with --join",
+                "chunkserver {server} is already running at {}, so these data directories are a \
+                 copy of its directories and cannot be used: stop one of the two; to add a \
+                 chunkserver, start it in new, empty directories with --join",
                 row.address
             );
             tracing::warn!(from = request.address, "{why}");
@@ -124,8 +124,8 @@ pub(crate) async fn refusal(
     Err(Refusal::new(
         RefusalCode::Busy,
         format!(
-            "chunkserver {server} was just heard at {}; it can move when that address has been \
-             silent for {} ms; if this server is a copy of that one, stop it",
+            "chunkserver {server} was recently seen at {}; it can move once that address has been \
+             unreachable for {} ms; if this chunkserver is a copy of that one, stop it",
             row.address,
             shared.limits.server_suspect.as_millis()
         ),

@@ -37,7 +37,7 @@ pub(super) fn vet(ranges: &[pb::ChunkIds]) -> Result<(), Refusal> {
     {
         return Ok(());
     }
-    let why = format!("a report has at most {REPORT_RANGES_MAX} ranges, which must ascend");
+    let why = format!("a report must have at most {REPORT_RANGES_MAX} ranges, in ascending order");
     Err(Refusal::new(RefusalCode::BadRequest, why))
 }
 

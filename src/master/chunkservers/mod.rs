@@ -64,7 +64,7 @@ pub(crate) async fn register(
     check_registration(&request)?;
     let founded = mooseng_namespace::cluster(&shared.raft.view()).map_err(shared.stops())?;
     if founded.is_none() {
-        return Err(Refusal::new(RefusalCode::Busy, "the cluster is being founded: ask again"));
+        return Err(Refusal::new(RefusalCode::Busy, "the cluster is still initialising: try again"));
     }
     let rows = rows(shared).map_err(shared.stops())?;
     let known = rows.iter().find(|r| r.uuid == request.uuid || r.id == request.server).cloned();
@@ -74,7 +74,7 @@ pub(crate) async fn register(
     if let Some([one, other]) =
         labels::two_regions(&request.labels).filter(|_| request.labels != own)
     {
-        let why = format!("the labels name two regions, {one:?} and {other:?}: keep one");
+        let why = format!("the labels specify two regions, {one:?} and {other:?}: keep only one");
         return registered(shared, ServerId(0), Some(why));
     }
     let refused = refuse(shared, &rows, known.as_ref(), &request).await?;
@@ -188,8 +188,8 @@ fn knows_other_restore(shared: &Shared, term: u64) -> Option<String> {
     (is_other && leadership::is_restoring(shared)).then(|| {
         let epoch = Term(term).epoch();
         format!(
-            "this chunkserver knows epoch {epoch} already, so it cannot follow the restored master: \
-             restore the backup again with --epoch {}",
+            "this chunkserver has already seen epoch {epoch}, so it cannot follow the restored \
+             master: restore the backup again with --epoch {}",
             epoch + 1
         )
     })
@@ -212,9 +212,9 @@ fn stop_if_old_copy(shared: &Shared, server: u64, term: u64) -> Result<(), Refus
         return Ok(());
     }
     let why = format!(
-        "chunkserver {server} has seen term t{term}, this master only {own}: its data directory \
-         is an old copy; start the newer one, or if that is lost, stop the chunkservers and \
-         remove their files `term`"
+        "chunkserver {server} has seen term t{term}, but this master is only at {own}, so the \
+         master's data directory is an old copy: start the newer copy, or if that is lost, stop \
+         the chunkservers and remove their `term` files"
     );
     (shared.fatal)(&why);
     Err(Refusal::new(RefusalCode::ShuttingDown, why))
@@ -234,9 +234,9 @@ fn check_registration(request: &pb::RegisterRequest) -> Result<(), Refusal> {
     Err(Refusal::new(
         RefusalCode::BadRequest,
         format!(
-            "a chunkserver registers with a uuid of 16 bytes, at most {LABELS_MAX} labels and \
-             {DISKS_MAX} disks, at most {ADDRESSES_MAX} addresses, and addresses and labels of at \
-             most {ADDRESS_BYTES_MAX} bytes"
+            "a chunkserver must register with a 16-byte UUID and at most {LABELS_MAX} labels, \
+             {DISKS_MAX} disks and {ADDRESSES_MAX} addresses; each address and label is limited to \
+             {ADDRESS_BYTES_MAX} bytes"
         ),
     ))
 }
@@ -246,13 +246,13 @@ fn check_registration(request: &pb::RegisterRequest) -> Result<(), Refusal> {
 fn contradiction(row: &pb::ServerRow, request: &pb::RegisterRequest) -> Option<String> {
     if row.uuid != request.uuid {
         return Some(format!(
-            "chunkserver {} is registered with another uuid: these data directories belong to \
-             another server",
+            "chunkserver {} is registered with a different UUID: these data directories belong to \
+             another chunkserver",
             request.server
         ));
     }
     if request.server != 0 && row.id != request.server {
-        return Some(format!("this chunkserver is number {}, not {}", row.id, request.server));
+        return Some(format!("this chunkserver is registered with id {}, not {}", row.id, request.server));
     }
     None
 }
@@ -292,9 +292,10 @@ fn holds_address(row: &pb::ServerRow, request: &pb::RegisterRequest, is_new: boo
 fn address_taken(row: &pb::ServerRow) -> String {
     mark!("another chunkserver at a known one's address refused");
     format!(
-        "{} is the address of chunkserver {}, and these data directories are not its own: mount \
-         its disks, or choose another address with --listen; if they are lost, wait until that \
-         chunkserver is declared dead, and remove it or start this one once with --join TOKEN",
+        "{} is the address of chunkserver {}, but these data directories do not belong to it: \
+         mount its disks, or choose another address with --listen; if its disks are lost, wait \
+         until it is declared dead, then remove it or start this chunkserver once with \
+         --join TOKEN",
         row.address, row.id
     )
 }
@@ -437,7 +438,7 @@ pub(crate) async fn declare_dead(shared: &Shared) -> Result<(), Refusal> {
                 %server,
                 address = row.address,
                 ?silence,
-                "chunkserver declared dead; its chunks are repaired elsewhere"
+                "chunkserver declared dead; its chunks will be rebuilt elsewhere"
             );
             mark!("chunkserver declared dead");
             set_state(shared, server, pb::ServerState::Dead).await?;
@@ -461,7 +462,9 @@ pub(crate) async fn set_state(
     let (_, _, outcome) =
         shared.propose(pb::proposal::Kind::ServerState(command)).await.map_err(refusal)?;
     Errno::check(outcome.errno)
-        .map_err(|errno| Refusal::new(RefusalCode::BadRequest, format!("server {server}: {errno}")))
+        .map_err(|errno| Refusal::new(RefusalCode::BadRequest, format!(
+            "chunkserver {server}: {errno}"
+        )))
 }
 
 /// Waits until every chunkserver that is alive has the present roster and ticket keys, at most for

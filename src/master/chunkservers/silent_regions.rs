@@ -33,7 +33,8 @@ pub(super) fn spared(shared: &Shared, rows: &[pb::ServerRow]) -> BTreeSet<String
         {
             tracing::warn!(
                 region,
-                "a whole region is silent; its chunks are not copied elsewhere before `mooseng region lost`"
+                "a whole region is unreachable; its chunks will not be rebuilt elsewhere until you \
+                 run `mooseng region lost`"
             );
         }
     }

@@ -99,7 +99,7 @@ impl Watching {
         }
         for (_, node) in ranked {
             let Some(done) = shared.raft.hand_over(node).await else { continue };
-            tracing::info!(%node, done, "a region that comes earlier in the order is asked to lead");
+            tracing::info!(%node, done, "transferring leadership to a region with higher priority");
             let pause = shared.limits.server_dead / 4 * (1 << self.failures.min(DOUBLINGS_MAX));
             self.next_attempt = seam::now() + pause;
             self.failures += 1;

@@ -190,7 +190,7 @@ async fn found_cluster(shared: &Shared) -> Result<(), Refusal> {
     // A session from before the newest rules has neither locks nor leases, and as long as it lives,
     // no session gets leases (invariant G5). Clients get sessions only when the cluster is founded.
     if !known && shared.raft.rules() < shared.limits.rules_known {
-        return Err(Refusal::new(RefusalCode::Busy, "the newest rules come first"));
+        return Err(Refusal::new(RefusalCode::Busy, "waiting for the feature level to be raised"));
     }
     let member = &shared.superblock.member();
     let init = pb::proposal::Kind::InitCluster(pb::InitClusterCmd {
@@ -210,7 +210,9 @@ async fn found_cluster(shared: &Shared) -> Result<(), Refusal> {
     for kind in (!known).then_some(init).into_iter().chain([register]) {
         let (_, _, outcome) = shared.propose(kind).await.map_err(refusal)?;
         Errno::check(outcome.errno).map_err(|errno| {
-            Refusal::new(RefusalCode::Internal, format!("the cluster was not founded: {errno}"))
+            Refusal::new(RefusalCode::Internal, format!(
+                "failed to initialise the cluster: {errno}"
+            ))
         })?;
     }
     Ok(())

@@ -99,15 +99,17 @@ impl MoverLink {
         Ok(if pace::limit(shared) == 0 {
             Some("moves are paused")
         } else if !balance::is_calm(shared, &servers) {
-            Some("a chunkserver is silent, or repair is under way")
+            Some("a chunkserver is unreachable, or repair is in progress")
         } else if takers.count() < layout.shards() || shared.raft.space_is_low() {
-            Some("too few chunkservers have room, or the leader's disk is nearly full")
+            Some("too few chunkservers have free space, or the leader's disk is nearly full")
         } else if !shared.leader_state().beats.all().any(|(_, beat)| beat.copies) {
-            Some("all chunkservers are of an older version")
+            Some("all chunkservers run an older version")
         } else {
             // Such a mount gives up a read that meets more than 16 chunks that have gone.
             self.may_have_old_mount()?
-                .then_some("a mount is of an older version, or has not reached this leader yet")
+                .then_some(
+                    "a client runs an older version, or has not connected to this leader yet"
+                )
         })
     }
 
@@ -170,7 +172,7 @@ impl MoverLink {
         let call = async move {
             pool.call::<calls::CopyRuns>(&address, &request, vec![], COPY_DEADLINE).await
         };
-        let answer = self.master.spawn(call).await.map_err(|_| "this master stops")?;
+        let answer = self.master.spawn(call).await.map_err(|_| "this master is shutting down")?;
         let (reply, _) = answer.map_err(|error| error.to_string())?;
         reply.corrupt.iter().for_each(|bad| bad_replicas::found_bad(shared, bad));
         Ok(reply)

@@ -400,7 +400,7 @@ fn start_rebuild(shared: &Arc<Shared>, work: Rebuild) -> bool {
                 tracing::info!(chunk = id, shard, %target, "replica rebuilt");
             }
             Err(error) => {
-                tracing::warn!(chunk = id, shard, %target, error, "rebuild failed, trying again")
+                tracing::warn!(chunk = id, shard, %target, error, "rebuild failed, retrying")
             }
         }
         // The new replica may lie against the policy, or copies may come next.
@@ -510,7 +510,9 @@ pub(super) async fn ask_to_build(
     slice_bytes: u64,
 ) -> Result<Result<pb::RebuildReply, CallError>, String> {
     let target = ServerId(replica.server);
-    let address_of = |server| address(shared, server).ok_or("a server of the chunk is not active");
+    let address_of = |server| address(shared, server).ok_or(
+        "one of the chunk's chunkservers is not active"
+    );
     let mut from = Vec::with_capacity(sources.len());
     for source in sources {
         let address = address_of(ServerId(source.server))?;
@@ -580,7 +582,7 @@ async fn carry_out(shared: &Shared, claim: &Claim, work: &Rebuild) -> Result<(),
     }
     // The leader of a later term may have dropped this replica already, and had it deleted.
     if !claim.holds() {
-        return Err("another term has begun".to_owned());
+        return Err("a new Raft term started".to_owned());
     }
     let command = pb::ReplaceReplicaCmd {
         chunk: chunk.id,
@@ -595,7 +597,7 @@ async fn carry_out(shared: &Shared, claim: &Claim, work: &Rebuild) -> Result<(),
         .map_err(refusal)
         .map_err(text)?;
     Errno::check(outcome.errno)
-        .map_err(|errno| format!("the chunk has changed since the rebuild began: {errno}"))?;
+        .map_err(|errno| format!("the chunk changed during the rebuild: {errno}"))?;
     mark!("replica rebuilt");
     shared.leader_state().repair.salvaged.remove(&chunk.id);
     if let Some(old) = old {

@@ -375,15 +375,15 @@ fn tell(shared: &Shared) {
     let mut gone = Vec::new();
     if names > 0 {
         let minute = name_at(pb::Period::Automatic, newest_ns).replace('@', "");
-        let noun = if names == 1 { "name" } else { "names" };
+        let noun = if names == 1 { "entry" } else { "entries" };
         let mib = bytes.div_ceil(1 << 20);
-        gone.push(format!("{names} {noun} with {mib} MiB from the trash, removed up to {minute}"));
+        gone.push(format!("{names} {noun} ({mib} MiB, removed up to {minute}) from the trash"));
     }
     if let Some(last) = snapshots.last().map(|name| String::from_utf8_lossy(name)) {
         gone.push(format!("{} of the automatic snapshots, up to {last}", snapshots.len()));
     }
-    let gone = gone.join(", and ");
+    let gone = gone.join(" and ");
     let places = Vec::from_iter(places).join(", ");
-    let text = format!("the leader has deleted {gone}, to make room on {places}");
+    let text = format!("the leader deleted {gone} to free space on {places}");
     shared.monitor.happened("history_gives_way", pb::Severity::Warning, &text);
 }

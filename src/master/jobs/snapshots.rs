@@ -119,14 +119,14 @@ async fn follow(
         };
         match take(shared, volume, new).await? {
             (Err(errno), _) => {
-                tracing::warn!(volume, name, %errno, "a scheduled snapshot was not taken")
+                tracing::warn!(volume, name, %errno, "failed to take a scheduled snapshot")
             }
             (_, silent) if silent.is_empty() => {}
             (_, silent) => tracing::warn!(
                 volume,
                 name,
                 ?silent,
-                "a snapshot may lack the latest changes of mounts"
+                "a snapshot may be missing the latest changes from some clients"
             ),
         }
     }

@@ -141,12 +141,12 @@ pub(super) async fn build(
             shared.leader_state().links.to(to).reserve((length - built, times), rate);
         tokio::time::sleep(seam::now().until(begin)).await;
         if !claim.holds() || !is_current(shared, work) {
-            return Err("the chunk or the leader has changed".to_owned());
+            return Err("the chunk or the leader changed".to_owned());
         }
         let began = seam::now();
         let reply = match repair::ask_to_build(shared, claim, work, replica, slice).await? {
             Ok(reply) if reply.length >= length => return Ok(()),
-            Ok(reply) if !reply.corrupt.is_empty() => return Err("a source is damaged".to_owned()),
+            Ok(reply) if !reply.corrupt.is_empty() => return Err("a source replica is damaged".to_owned()),
             Ok(reply) => reply,
             Err(CallError::Refused(refusal)) if refusal.code != RefusalCode::Busy => {
                 // The next attempt must not come back to a disk that is full or has failed.
@@ -160,7 +160,7 @@ pub(super) async fn build(
         built = reply.built.min(length);
         failures = if went_on { 0 } else { failures + 1 };
     }
-    Err(format!("the sources do not deliver; {built} of {length} bytes are built"))
+    Err(format!("the source replicas are not delivering data; built {built} of {length} bytes"))
 }
 
 /// Whether the rebuild's chunk is as it was. A copy also gives way to the repair of the chunk's

@@ -19,7 +19,7 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
         return Err(Refusal::new(
             RefusalCode::BadRequest,
             format!(
-                "{} operations in a batch, at most {}",
+                "the batch has {} operations, but the limit is {}",
                 batch.ops.len(),
                 shared.limits.batch_ops_max
             ),
@@ -42,7 +42,7 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
         shared.propose(pb::proposal::Kind::Batch(batch)).await.map_err(refusal)?;
     shared.latencies.batches.ended(began);
     let Some(pb::outcome::Kind::Batch(mut reply)) = outcome.kind else {
-        return Err(Refusal::new(RefusalCode::Internal, "the outcome of a batch is not a batch"));
+        return Err(Refusal::new(RefusalCode::Internal, "a batch returned an unexpected result type"));
     };
     if reply.index == 0 {
         reply.term = term.get();

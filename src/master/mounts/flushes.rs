@@ -127,7 +127,7 @@ async fn wait_for_flushes(
         }
 
         if shared.raft.term() != term {
-            return Err(Refusal::new(RefusalCode::Busy, "the leader has changed"));
+            return Err(Refusal::new(RefusalCode::Busy, "the leader changed"));
         }
         if waiting.is_empty() {
             return Ok(silent);

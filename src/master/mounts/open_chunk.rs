@@ -84,11 +84,12 @@ pub(crate) async fn open_chunk(
             confirm_lead(shared).await?;
             let (patience, lacks_servers) = patience(shared, &layout, no_room)?;
             let outcome = match lacks_servers && data > 1 && no_room.usable > parity as usize {
-                true => "stores copies meanwhile, unless it is older than 0.6.0".to_owned(),
+                true => "falls back to replication for now, unless it is older \
+                         than 0.6.0".to_owned(),
                 false => format!("waits for up to {patience:?}, then gets ENOSPC"),
             };
             warn(&format!(
-                "no room for a new chunk of {data}+{parity}: {no_room}; its writer {outcome}"
+                "cannot place a new {data}+{parity} chunk: {no_room}; the client {outcome}"
             ));
             let servers = no_room.usable as u32;
             let reply =

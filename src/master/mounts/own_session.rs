@@ -89,7 +89,7 @@ impl<'a> OwnSession<'a> {
         if is_same {
             Ok(())
         } else {
-            Err(Refusal::new(RefusalCode::Busy, "the leader has changed"))
+            Err(Refusal::new(RefusalCode::Busy, "the leader changed"))
         }
     }
 
@@ -143,7 +143,7 @@ impl<'a> OwnSession<'a> {
         let Some(outcome::Kind::Batch(mut reply @ pb::BatchReply { errno: 0, .. })) = outcome.kind
         else {
             return Err(
-                Refusal::new(RefusalCode::Busy, "the leader's own session has ended").into()
+                Refusal::new(RefusalCode::Busy, "the leader's internal session was closed").into()
             );
         };
         self.last_seq = reply.last_seq;

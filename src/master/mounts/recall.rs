@@ -106,7 +106,7 @@ pub(crate) async fn recall(
     must_lead(shared)?;
     if request.inodes.len() > INODES_MAX {
         let text =
-            format!("{} inodes recalled at once, at most {INODES_MAX}", request.inodes.len());
+            format!("the request recalls {} inodes, but the limit is {INODES_MAX}", request.inodes.len());
         return Err(Refusal::new(RefusalCode::BadRequest, text));
     }
     request.inodes.retain(|inode| pass.sees(shared, *inode) == Ok(true));
@@ -234,7 +234,8 @@ pub(crate) async fn clear(shared: &Shared, deadline: Mono) -> Result<(), Refusal
         }
         if seam::now() >= until {
             mark!("older mount waits until leases are given back");
-            let text = "this mount knows no leases: it has to wait until others are given back";
+            let text = "this client does not support leases, so it must wait until other clients \
+                        release theirs";
             return Err(Refusal::new(RefusalCode::Busy, text));
         }
         tokio::task::yield_now().await;

@@ -96,7 +96,7 @@ pub(crate) async fn open(
     if !request.leases && !pass.export.is_empty() {
         return Err(Refusal::new(
             RefusalCode::BadRequest,
-            "the client of an export must know leases",
+            "a client must support leases to use an export",
         ));
     }
     settle::expire(shared)?;
@@ -123,13 +123,14 @@ pub(crate) async fn open(
         return Ok(Outgoing::new::<calls::OpenSession>(&reply));
     }
     if outcome.errno == Errno::EPERM.get() {
-        let why = "the volume has ACLs, which this mount would ignore: upgrade the mount to 0.3.0 or later";
+        let why = "the volume has ACLs, which this client would ignore: upgrade the client to \
+                   0.3.0 or later";
         return Err(Refusal::new(RefusalCode::Denied, why));
     }
     let Some(pb::outcome::Kind::Session(mut reply)) = outcome.kind else {
         return Err(Refusal::new(
             RefusalCode::Internal,
-            format!("the session was not opened: {}", Errno::new(outcome.errno)),
+            format!("failed to open the session: {}", Errno::new(outcome.errno)),
         ));
     };
     shared.leader_state().sessions.heard(SessionId(reply.session));
@@ -212,7 +213,7 @@ pub(crate) async fn expire(shared: &Arc<Shared>) -> Result<(), Refusal> {
         // again.
         let Some(last) = shared.leader_state().sessions.0.get(&session).copied() else { continue };
         let Some((ending, why)) = why_over(shared, session, last)? else { continue };
-        tracing::warn!(%session, "session expired: its client {why}; its open chunks are sealed");
+        tracing::warn!(%session, "session expired: its client {why}; sealing its open chunks");
         mark!("session expired");
         end(shared, session, ending).await?;
     }
@@ -231,7 +232,7 @@ fn why_over(
     let wanted = shared.watches.wanted_for(session);
     if wanted.is_some_and(|time| time > RELEASE_MAX) {
         mark!("session of an unwilling holder ended");
-        let why = format!("has not given back for {RELEASE_MAX:?} what others want");
+        let why = format!("did not release a lease that other clients need within {RELEASE_MAX:?}");
         return Ok(Some((Ending::Forced, why)));
     }
     let is_in_the_way = || {
@@ -241,7 +242,7 @@ fn why_over(
     let shorter = limits.holder_silence_max();
     let longest = if silent > shorter && is_in_the_way()? { shorter } else { limits.session_ttl };
     maybe!(silent > longest && silent <= limits.session_ttl, "silent holder ended early");
-    Ok((silent > longest).then(|| (Ending::Silent, format!("was silent for {longest:?}"))))
+    Ok((silent > longest).then(|| (Ending::Silent, format!("was unreachable for {longest:?}"))))
 }
 
 /// Called at the start of a term: a new leader gives every live session its whole time to live.

@@ -26,7 +26,8 @@ pub enum AloneError {
     Start(#[from] StartError),
     /// The group can work without this step.
     #[error(
-        "{answering} of the {voters} voters answer, this one included: start it without --alone"
+        "{answering} of the {voters} voters are reachable, including this one, which is a quorum: \
+         start this master without --alone"
     )]
     Majority {
         /// Voters that answer.
@@ -36,16 +37,17 @@ pub enum AloneError {
     },
     /// Another master has taken this step already.
     #[error(
-        "the master at {0} has gone on alone: start this one in an empty directory with --join"
+        "quorum was forced on the master at {0}: start this master in an empty directory \
+         with --join"
     )]
     Later(String),
     /// The master has never received the cluster's state.
-    #[error("this master has no state of the cluster yet: use --alone on another one")]
+    #[error("this master has no cluster metadata yet: use --alone on another master")]
     Empty,
     /// The administrator has not named what is lost.
     #[error(
-        "--alone gives up all other masters, and what they have committed after entry {last}{ahead}: \
-         to confirm, name the lost regions: --alone={}", lost.join(",")
+        "--alone abandons all other masters and anything they committed after entry {last}{ahead}: \
+         to confirm, specify the lost regions: --alone={}", lost.join(",")
     )]
     Unconfirmed {
         /// The regions of the masters that do not answer; for a master without one, its number.
@@ -159,7 +161,7 @@ async fn vet(
         let answers = survey::survey(pool, &others, deadline).await;
         let longer = answers.iter().find(|(_, answer)| answer.last_index > last);
         let ahead =
-            longer.map(|(node, answer)| format!(" ({node} has up to {})", answer.last_index));
+            longer.map(|(node, answer)| format!(" ({node} has entries up to {})", answer.last_index));
         let lost = lost.into_iter().collect();
         let ahead = ahead.unwrap_or_default();
         return Err(AloneError::Unconfirmed { lost, last, ahead });

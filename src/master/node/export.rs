@@ -33,7 +33,7 @@ pub enum SaveError {
     #[error(transparent)]
     Tables(#[from] TableError),
     /// The file cannot be written.
-    #[error("the backup was not written: {0}")]
+    #[error("failed to write the metadata backup: {0}")]
     Backup(#[from] BackupError),
 }
 

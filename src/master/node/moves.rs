@@ -91,9 +91,9 @@ fn is_master(peer: &Peer, node: u64, incarnation: &[u8]) -> bool {
 fn copy_refused(node: u64, address: &str) -> String {
     mark!("copy of a running master refused");
     format!(
-        "master m{node} runs already at {address}, so this data directory is a copy of its own, and \
-         the copy is refused: stop one of the two, and start a further master in a new, empty \
-         directory with --join"
+        "master m{node} is already running at {address}, so this data directory is a copy of its \
+         directory and cannot be used: stop one of the two; to add a master, start it in a new, \
+         empty directory with --join"
     )
 }
 
@@ -167,11 +167,11 @@ pub(crate) async fn meet(
             && member.incarnation.0 == request.from_incarnation[..]
     };
     if request.epoch != shared.raft.epoch() || !address::are_bounded(&request.addresses) {
-        return Err(Refusal::new(RefusalCode::WrongNode, "the caller is of another group"));
+        return Err(Refusal::new(RefusalCode::WrongNode, "the caller belongs to a different Raft group"));
     }
     if !request.addresses.is_empty() {
         let Some(member) = shared.raft.members().into_iter().find(is_caller) else {
-            return Err(Refusal::new(RefusalCode::WrongNode, "the caller is no member here"));
+            return Err(Refusal::new(RefusalCode::WrongNode, "the caller is not a member of this Raft group"));
         };
         accept(shared, &member, Presence { addresses: request.addresses, nonce: request.nonce })
             .await?;
@@ -204,7 +204,7 @@ async fn accept(shared: &Shared, member: &Member, told: Presence) -> Result<(), 
     }
     if let Some(there) = at_new.filter(|there| there.nonce == told.nonce) {
         check_not_stale(shared, node, there.last_index < acknowledged)?;
-        tracing::info!(%node, old, new, "a master has moved");
+        tracing::info!(%node, old, new, "a master changed its address");
         mark!("a master's new address accepted");
         shared.pool.trust().routes().learn_master(node.get(), &member.listed, new);
     } else if at_old.is_none() && old != new {
@@ -228,8 +228,8 @@ fn check_not_stale(shared: &Shared, node: NodeId, lacks_entries: bool) -> Result
         _ if lacks_entries => {
             mark!("old copy of a master kept from moving");
             format!(
-                "the log lacks entries that master {node} has acknowledged, so this data directory \
-                 is an old copy: start the newer one"
+                "the log is missing entries that master {node} acknowledged, so this data \
+                 directory is an old copy: start the newer one"
             )
         }
         Some((_, leader)) if !raft.is_unheard_for(shared.limits.election_max) => {
@@ -278,7 +278,7 @@ impl Follower {
             look(&mut self.own, &known, !is_alone, if is_alone { &[] } else { &peers }).await;
         let mut own = shared.places.lock().own.clone();
         if found != own.addresses {
-            tracing::info!(addresses = ?found, "this master's addresses have changed");
+            tracing::info!(addresses = ?found, "this master's addresses changed");
             routes.set_displaced(!found.contains(&known));
             // Calls would wait on connections from the old address until their silence is noticed.
             shared.pool.renew_all();
@@ -356,7 +356,10 @@ impl Follower {
                 }
                 Err(CallError::Refused(refusal)) if refusal.code == RefusalCode::Denied => {
                     if let Err(error) = shared.superblock.note(|own| own.is_copy = true).await {
-                        tracing::error!("the refusal of this copy is not recorded: {error}");
+                        tracing::error!(
+                            "failed to record that this data directory was refused as a \
+                             copy: {error}"
+                        );
                     }
                     return (shared.fatal)(&refusal.message);
                 }
@@ -382,8 +385,9 @@ impl Follower {
         {
             self.complain_at = Some(now + Duration::from_secs(60));
             tracing::warn!(
-                "this master has moved from {known} to {new}, and its group has not recorded that \
-                 ({}); start the other masters, and if they have moved too, name them with --masters",
+                "this master moved from {known} to {new}, but the other masters have not recorded \
+                 the new address ({}); start them, and if they also moved, specify their addresses \
+                 with --masters",
                 failures.join("; ")
             );
         }
@@ -407,7 +411,9 @@ async fn ask(
         // not wait.
         Err(CallError::Refused(refusal)) if refusal.code == RefusalCode::BadRequest => {
             pool.trust().routes().accepted_by(pool.identify(peer, deadline).await?.identity.node);
-            Err(CallError::NotSent(format!("the master at {peer} follows no address: upgrade it")))
+            Err(CallError::NotSent(format!(
+                "the master at {peer} does not support address changes: upgrade it"
+            )))
         }
         // The caller may know no other master than this one, which has left the decision to the
         // leader.

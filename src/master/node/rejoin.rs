@@ -64,7 +64,7 @@ pub(crate) async fn rejoin(
     if asked.is_empty() {
         return Ok(false);
     }
-    tracing::warn!("{why}: asking the other masters to admit this one under a new number");
+    tracing::warn!("{why}: asking the other masters to admit this one under a new id");
     if member.successor.is_empty() {
         // Stored before the first request, so that a repeated request has the same incarnation and
         // gets the same number.
@@ -102,7 +102,7 @@ pub(crate) async fn rejoin(
                 superblock::store(disk, member)?;
                 break;
             }
-            Err(error) => tracing::warn!("the group has not admitted this master anew: {error}"),
+            Err(error) => tracing::warn!("the other masters did not readmit this master: {error}"),
         }
         if !backoff.wait().await {
             return Ok(false);
@@ -111,7 +111,7 @@ pub(crate) async fn rejoin(
     start_empty(disk, member, &config.limits)?;
     tracing::warn!(
         node = member.node,
-        "admitted under a new number; the old files are in {}/{ASIDE}",
+        "admitted under a new id; the old files are in {}/{ASIDE}",
         disk.describe()
     );
     Ok(true)
@@ -128,8 +128,8 @@ pub(crate) fn start_empty(
     move_aside(disk.as_ref()).map_err(failed)?;
     if is_short_of_space(disk.as_ref()).map_err(failed)? {
         tracing::warn!(
-            "the old files are deleted: the disk has no room for them beside the state that the \
-             leader sends"
+            "deleting the old files: the disk cannot hold both them and the metadata that the \
+             leader is sending"
         );
         delete_aside(disk.as_ref()).map_err(failed)?;
     }

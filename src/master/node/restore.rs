@@ -46,20 +46,20 @@ pub enum RestoreError {
     Directory(#[from] IdentityError),
     /// The backup is of the first cluster, and the configuration names the second.
     #[error(
-        "the backup is of cluster {0}, not of {1}: use another backup, or correct [cluster] id"
+        "the backup belongs to cluster {0}, not {1}: use another backup, or correct [cluster] id"
     )]
     OtherCluster(Uuid, Uuid),
     /// The cluster has not lost all its masters.
     #[error(
-        "the master at {0} still answers: if it has the cluster's state, `mooseng setup --alone` or `mooseng-master --alone` loses less; \
-         otherwise stop it"
+        "the master at {0} is still responding: if it has the cluster's metadata, `mooseng setup \
+         --alone` or `mooseng-master --alone` loses less data than a restore; otherwise stop it"
     )]
     MasterAnswers(String),
     /// The epoch is not one of those from this number on.
-    #[error("--epoch must be from {0} to {EPOCH_MAX}")]
+    #[error("--epoch must be between {0} and {EPOCH_MAX}")]
     Epoch(u64),
     /// The backup does not have a key that is to be revoked.
-    #[error("the backup has no key {0}: leave it out of --revoke")]
+    #[error("the backup has no identity key {0}: omit it from --revoke")]
     NoSuchKey(String),
 }
 

@@ -129,7 +129,7 @@ async fn hand_over(shared: Arc<Shared>, fitter: Vec<(Aspect, NodeId)>) {
             false => shared.raft.hand_over(node).await,
         };
         let Some(done) = asked else { continue };
-        tracing::warn!(%node, ?aspect, done, "a master that is better off than this leader is asked to lead");
+        tracing::warn!(%node, ?aspect, done, "transferring leadership to a healthier master");
         if done {
             mark!("master: an unfit leader hands over");
             shared.raft.rest_until(shared.rest.lock().begin(aspect));
@@ -181,7 +181,8 @@ async fn attempt(shared: &Shared) -> u32 {
     roomy.sort_by_key(|(_, answer)| answer.region != shared.region);
     for (node, _) in roomy {
         let Some(done) = raft.hand_over(node).await else { continue };
-        tracing::warn!(%node, done, "this leader's disk is nearly full, so a master with room is asked to lead");
+        tracing::warn!(%node, done, "this leader's disk is nearly full; transferring leadership to \
+                                     a master with free space");
         return u32::from(!done);
     }
     1
@@ -202,7 +203,7 @@ pub(crate) fn is_expected(shared: &Shared) -> bool {
 /// Refuses a mount's call during the first attempt. The mount repeats it.
 pub(crate) fn hold(shared: &Shared) -> Result<(), Refusal> {
     if guard!(FULL_LEADER_REFUSES_AT_ONCE, is_trying(shared, 1) && shared.raft.is_leader()) {
-        return Err(Refusal::new(RefusalCode::Busy, "the leader's disk is full: it hands over"));
+        return Err(Refusal::new(RefusalCode::Busy, "the leader's disk is full, so it is transferring leadership"));
     }
     Ok(())
 }

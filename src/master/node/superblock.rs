@@ -33,8 +33,8 @@ pub(crate) const JOIN_DEADLINE: Duration = Duration::from_secs(60);
 pub enum IdentityError {
     /// The directory is empty, and there are no masters to join.
     #[error(
-        "{dir} is not a master's data directory: run `mooseng init` on it for a new cluster, or \
-         start with --join to enter one"
+        "{dir} is not a master's data directory: run `mooseng init` on it to create a new cluster, \
+         or start with --join to join an existing one"
     )]
     Missing {
         /// The directory.
@@ -60,10 +60,10 @@ pub enum IdentityError {
     },
     /// The superblock can not be read.
     #[error(
-        "{dir}/superblock is damaged ({what}): if the cluster has other masters, start this one \
-         anew in an empty directory with --join; if it never had another one, `mooseng init \
-         --cluster ID --data NEW` makes a superblock to copy here, where ID is the cluster's as \
-         its chunkservers log it"
+        "{dir}/superblock is damaged ({what}): if the cluster has other masters, start this one in \
+         an empty directory with --join; if this has always been its only master, create a \
+         superblock with `mooseng init --cluster ID --data NEW` and copy it here (ID is the \
+         cluster id in the chunkservers' logs)"
     )]
     Corrupt {
         /// The directory.
@@ -73,8 +73,8 @@ pub enum IdentityError {
     },
     /// The directory belongs to another cluster.
     #[error(
-        "{dir} belongs to cluster {found}, this master is configured for {wanted}: check [node] \
-         data_dir and [cluster] id"
+        "{dir} belongs to cluster {found}, but this master is configured for {wanted}: check \
+         [node] data_dir and [cluster] id"
     )]
     WrongCluster {
         /// The directory.
@@ -86,8 +86,8 @@ pub enum IdentityError {
     },
     /// The tables follow apply rules that this program does not know (invariant V3).
     #[error(
-        "{dir} was used by a newer version (its tables follow rules {rules}, this program knows \
-         rules up to {known}): start that version"
+        "{dir} was used by a newer version (its metadata is at feature level {rules}, and this \
+         version supports up to {known}): start the newer version"
     )]
     Newer {
         /// The directory.
@@ -107,8 +107,8 @@ pub enum IdentityError {
     },
     /// Another master has begun a later epoch (invariant R4).
     #[error(
-        "{dir} holds a history that was given up when another master went on alone: start this \
-         master in an empty directory with --join"
+        "{dir} holds metadata that was abandoned when quorum was forced on another master: start \
+         this master in an empty directory with --join"
     )]
     Superseded {
         /// The directory.
@@ -117,8 +117,8 @@ pub enum IdentityError {
     /// The master has gone on in another copy of the directory, so this one lacks votes and entries
     /// (invariant B6).
     #[error(
-        "{dir} was refused as a copy of a running master's data directory, and is out of date since: \
-         start the other copy, or a new master in an empty directory with --join"
+        "{dir} was refused as a copy of a running master's data directory, and is now out of date: \
+         start the other copy, or start a new master in an empty directory with --join"
     )]
     Copy {
         /// The directory.
@@ -126,23 +126,23 @@ pub enum IdentityError {
     },
     /// The master has joined to vote, and is now started as an observer.
     #[error(
-        "{dir} belongs to a master that may vote: start it without --observer, or remove it from \
-         the group and join it in an empty directory"
+        "{dir} belongs to a master that is eligible to vote: start it without --observer, or \
+         remove it from the cluster and rejoin with an empty directory"
     )]
     NoObserver {
         /// The directory.
         dir: String,
     },
     /// A running process uses the directory.
-    #[error("{dir} is in use by another running process: stop that one first")]
+    #[error("{dir} is in use by another running process: stop that process first")]
     InUse {
         /// The directory.
         dir: String,
     },
     /// No master admitted this one in time.
     #[error(
-        "no master of {asked:?} admitted this one: {last}; check the addresses and that they have \
-         a leader"
+        "none of the masters {asked:?} admitted this one: {last}; check that the addresses are \
+         correct and that the masters have a leader"
     )]
     NotAdmitted {
         /// The masters asked.
@@ -152,8 +152,8 @@ pub enum IdentityError {
     },
     /// A new master has the address of a member, and was not started with `--join`.
     #[error(
-        "{why}, and {dir} is not its data directory: mount its disk; if that is lost, remove that \
-         master and run `mooseng setup` with a new invitation, or start once with --join TOKEN"
+        "{why}, but {dir} is not its data directory: mount its disk; if the disk is lost, remove \
+         that master and run `mooseng setup` with a new invitation, or start once with --join TOKEN"
     )]
     AddressTaken {
         /// The directory.
@@ -300,8 +300,8 @@ impl Superblock {
         }
         if let Err(error) = self.change(|member| what.clone_into(&mut member.damage)) {
             tracing::error!(
-                "the damage is not recorded in the superblock, so the next start does not rejoin \
-                 the group: {error}"
+                "failed to record the damage in the superblock, so this master will not rejoin the \
+                 cluster on its next start: {error}"
             );
         }
     }
@@ -357,7 +357,7 @@ fn chunkservers_error(disk: &Arc<dyn Disk>) -> Option<IdentityError> {
     let found: pb::ChunkDiskSuperblock = read.ok()??;
     let whose = match Uuid::from_bytes(&found.cluster) {
         Some(cluster) => format!("chunkserver {} of cluster {cluster}", ServerId(found.server)),
-        None => "a chunkserver that belongs to no cluster yet".to_owned(),
+        None => "a chunkserver that has not joined a cluster yet".to_owned(),
     };
     Some(IdentityError::Chunkservers { dir: disk.describe(), whose })
 }
@@ -431,7 +431,7 @@ pub(crate) fn settle_labels(
     }
     for label in misread.iter().filter(|label| member.old_labels.contains(label)) {
         let meant = labels::meant(label);
-        tracing::warn!("the label {label:?} keeps the meaning that it had: write it as {meant:?}");
+        tracing::warn!("the label {label:?} keeps its previous meaning: write it as {meant:?}");
     }
     Ok(labels::settle(typed, &member.old_labels, &[]))
 }
@@ -495,7 +495,7 @@ pub(crate) async fn join(
         observer: config.observer,
         is_unattended: config.admission.as_ref().is_some_and(|it| it.is_unattended),
     };
-    let mut last = String::from("none of them answered");
+    let mut last = String::from("none of them responded");
     let mut backoff = Backoff::constant(config.limits.retry_pause_max);
     while seam::now() < give_up {
         match mooseng_raft::join(pool, &config.join, &mut request, &config.limits).await {

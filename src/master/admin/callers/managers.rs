@@ -20,7 +20,8 @@ pub(super) struct Manager<'a> {
 }
 
 fn demand(is_allowed: bool) -> Result<(), Failure> {
-    let text = "this credential manages only the volumes inside its own, with their quotas, snapshots and exports: use an administrator's";
+    let text = "this credential can only manage volumes nested in its own volume, and their \
+                quotas, snapshots and exports: use an administrator's credential";
     if is_allowed { Ok(()) } else { Err(Failure::new(Code::PermissionDenied, text)) }
 }
 

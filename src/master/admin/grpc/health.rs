@@ -100,7 +100,7 @@ impl v1::health_server::Health for Health {
     ) -> Result<Response<HealthCheckResponse>, Status> {
         let service = request.into_inner().service;
         if !is_known(&service) {
-            return Err(Status::not_found(format!("there is no service {service:?} here")));
+            return Err(Status::not_found(format!("unknown service {service:?}")));
         }
         Ok(Response::new(response(self.status().await)))
     }

@@ -21,7 +21,8 @@ pub(super) async fn like(
     vet_rules(shared, Feature::Claims)?;
     let missing = || {
         Failure::not_found(format!(
-            "the trash has no volume {}: it had no trash or has expired, or a version before 0.5.0 has removed it; see `mooseng undo`",
+            "volume {} is not in the trash: its trash was disabled, it has expired, or it was \
+             removed by a version older than 0.5.0; see `mooseng undo`",
             text(&named.path)
         ))
     };

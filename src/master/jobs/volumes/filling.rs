@@ -105,7 +105,7 @@ async fn take_snapshot(shared: &Shared, source: u64, clone: u64) -> Result<u64, 
     if !silent.is_empty() {
         let path = row_of(shared, clone)?.unwrap_or_default().path;
         let text = format!(
-            "the clone {} may lack the latest changes of the mounts on {}",
+            "the clone {} may be missing the latest changes from the clients on {}",
             String::from_utf8_lossy(&path),
             silent.join(", ")
         );
