@@ -51,29 +51,36 @@ pub enum MountError {
     #[error("{}: not a directory", .0.display())]
     NotDirectory(PathBuf),
     /// The process that served a mount there has ended, and this process may not remove that mount.
-    #[error("{dir}: a mount left over from a killed process (Transport endpoint is not connected); run `umount -l {dir}` as root", dir = .0.display())]
+    #[error(
+        "{dir}: stale mount left by a killed process (Transport endpoint is not connected); run \
+         `umount -l {dir}` as root",
+        dir = .0.display()
+    )]
     LeftOver(PathBuf),
     /// A running MooseNG mount is there, or one of the kernel's own filesystems.
     #[error("{}: busy: {} is mounted there", .0.display(), .1)]
     Busy(PathBuf, String),
     /// `/dev/fuse` cannot be opened.
-    #[error("cannot use /dev/fuse: {0}; load the fuse module, or give the container the device")]
+    #[error("cannot use /dev/fuse: {0}; load the fuse module, or pass the device to the container")]
     NoDevice(io::Error),
     /// This process is not root, and fusermount3 is missing.
-    #[error("mounting needs root, or fusermount3 in PATH")]
+    #[error("mounting requires root, or fusermount3 in PATH")]
     NoRights,
     /// The kernel refuses to make the mount read-only while files are open for writing, or removed
     /// and still open.
-    #[error("{}: busy: files are open for writing, or removed and still open", .0.display())]
+    #[error("{}: busy: files are open for writing, or deleted but still open", .0.display())]
     InUse(PathBuf),
     /// An option after `-o` is unknown.
     #[error("unknown mount option `{0}`")]
     UnknownOption(String),
     /// The value of `open_age` is no time, or too long.
-    #[error("mount option `{0}`: name at most one second, such as open_age=1 or open_age=500ms")]
+    #[error(
+        "mount option `{0}`: specify a duration of at most one second, such as open_age=1 or \
+         open_age=500ms"
+    )]
     BadAge(String),
     /// The export judges by the caller, whom the kernel would not name.
-    #[error("mount option `allow_idmap`: use an export with --root and without --all-as")]
+    #[error("mount option `allow_idmap` requires an export with --root and without --all-as")]
     NeedsCallers,
     /// Any other error of the operating system.
     #[error("{}: mount failed: {}", .0.display(), .1)]
@@ -243,7 +250,9 @@ pub(crate) fn shared(
     let notifier = Arc::new(KernelNotifier::new());
     let locks = !options.local_locks && client.has_locks();
     if !locks && !options.local_locks {
-        tracing::info!("the masters keep no locks on files yet: they hold only within this mount");
+        tracing::info!(
+            "the masters do not support file locks yet; locks apply only within this mount"
+        );
     }
     client.set_mount_point(&dir.to_string_lossy());
     client.set_sync_close(options.sync_close);
@@ -315,7 +324,11 @@ pub(crate) fn session(
 fn raise_read_ahead(place: &Place) {
     let path = format!("/sys/class/bdi/{}/read_ahead_kb", place.device());
     if let Err(error) = std::fs::write(&path, READ_AHEAD_KB.to_string()) {
-        tracing::info!(%error, path, "cannot raise the kernel's read-ahead; reads are slower");
+        tracing::info!(
+            %error,
+            path,
+            "cannot increase the kernel's read-ahead; reads will be slower"
+        );
     }
 }
 

@@ -104,8 +104,8 @@ impl KernelCache for KernelNotifier {
             {
                 tracing::warn!(
                     point = %place.point.display(), %error,
-                    "the mount cannot reach itself at its mount point; \
-                     a read beside another mount's truncation may show zeros"
+                    "the mount process cannot access its own mount point; a read may return zeros \
+                     while another client truncates the file"
                 );
             }
             found.ok().map(|found| found.stx_size)

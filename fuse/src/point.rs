@@ -81,7 +81,7 @@ pub(crate) fn clear_dead(dir: &Path) -> Result<(), MountError> {
         if dead().is_some_and(|(_, still)| still.id == entry.id) {
             return Err(MountError::LeftOver(dir.to_owned()));
         }
-        tracing::info!(dir = %dir.display(), "removed a mount whose process had died");
+        tracing::info!(dir = %dir.display(), "removed a stale mount whose process had died");
     }
     Ok(())
 }

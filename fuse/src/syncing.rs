@@ -38,7 +38,7 @@ impl Shared {
     /// Makes everything durable. The error says what is not, and has been logged.
     pub(crate) async fn sync_all(&self) -> Result<(), (Errno, String)> {
         self.client.sync_all().await.map_err(|missing| {
-            tracing::error!(%missing, "not all changes are durable: the sync or unmount fails");
+            tracing::error!(%missing, "sync or unmount failed: some changes are not durable");
             (missing.errno, missing.to_string())
         })
     }

@@ -53,7 +53,7 @@ impl Mounted {
             .shared
             .upgrade()
             .zip(self.place.root().ok().flatten())
-            .ok_or("the mount was detached, or another one covers it")?;
+            .ok_or("the mount was detached, or is hidden by another mount")?;
         let all = shared.frontend.hand_over(nonce, &Pausing(shared.clone(), root.into())).await?;
         self.is_own = false;
         shared
@@ -122,7 +122,8 @@ impl Successor {
         {
             if !present.split(',').any(|it| it == option) {
                 tracing::warn!(
-                    "the mount keeps its flags, and lacks {option}: run mount -o remount,{option}"
+                    "a takeover does not change mount flags, so {option} is not set: run mount -o \
+                     remount,{option}"
                 );
             }
         }

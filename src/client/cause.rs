@@ -13,15 +13,15 @@ use std::time::Duration;
 /// What a call has waited for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Wait {
-    #[error("an answer of the masters")]
+    #[error("a response from the masters")]
     Masters,
     #[error("the masters to renew the session")]
     Session,
-    #[error("room for more written data")]
+    #[error("space in the write buffer")]
     DirtySpace,
     #[error("the file's write-back")]
     WriteBack,
-    #[error("the rescue of unsaved files")]
+    #[error("unsaved files to be rescued")]
     Rescue,
 }
 
@@ -30,33 +30,33 @@ pub enum Wait {
 pub enum Cause {
     #[error("timed out while waiting for {0}")]
     Timeout(Wait),
-    #[error("the call to the masters failed: {0}")]
+    #[error("the request to the masters failed: {0}")]
     Masters(String),
-    #[error("the masters' answer lacks the expected result")]
+    #[error("the masters' response is missing the expected result")]
     UnexpectedAnswer,
-    #[error("the mount's session has ended")]
+    #[error("the client's session ended")]
     SessionEnded,
-    #[error("an earlier operation has timed out, so this one was not sent")]
+    #[error("an earlier operation timed out, so this one was not sent")]
     BehindTimeout,
     #[error("the client is shutting down")]
     Closed,
-    #[error("too few chunkservers have delivered the data")]
+    #[error("too few chunkservers returned the data")]
     Unreadable,
-    #[error("no chunkserver has stored the data")]
+    #[error("no chunkserver stored the data")]
     NotStored,
-    #[error("the file kept changing during the call")]
+    #[error("the file kept changing during the operation")]
     KeptChanging,
     #[error("the file or directory no longer exists")]
     Gone,
-    #[error("changes that were acknowledged earlier are lost")]
+    #[error("previously acknowledged changes were lost")]
     ChangesLost,
-    #[error("the file's lock has ended with the mount's session")]
+    #[error("the lock on the file was lost when the client's session ended")]
     LockLost,
-    #[error("the file was opened by a mount process that has crashed")]
+    #[error("the file was opened by a mount process that later crashed")]
     HandleLost,
     #[error("the file's write-back was abandoned")]
     Abandoned,
-    #[error("write-back has failed: {0}")]
+    #[error("write-back failed: {0}")]
     WriteBack(Box<Cause>),
     /// The masters have sent the errno, or a takeover has carried it over.
     #[error("the cause is unknown")]
@@ -160,7 +160,13 @@ impl ErrorLog {
         let cause = Cause::take();
         let admitted = self.0.lock().admit(seam::now());
         if let Some(suppressed) = admitted {
-            tracing::warn!(operation, file = %file(), %cause, suppressed, "a call fails with EIO");
+            tracing::warn!(
+                operation,
+                file = %file(),
+                %cause,
+                suppressed,
+                "an operation failed with EIO"
+            );
         }
     }
 }

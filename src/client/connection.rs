@@ -59,7 +59,7 @@ pub async fn connect_after_restore(
     if place.load().map_err(|why| Error::new(ErrorKind::InvalidData, why))?.is_none() {
         return Err(failed(
             ErrorKind::NotFound,
-            &"there is no such credential file; `mooseng export create` writes one",
+            &"credential file not found; create one with `mooseng export create`",
         ));
     }
     let host = format!("{}:{}", seam::host_name(), std::process::id());
@@ -103,7 +103,7 @@ impl Connection {
             let handles = futures_util::stream::poll_fn(|context| handles.poll_recv(context));
             handles.for_each_concurrent(None, |handle| closing.release(handle)).await;
             if let Err(lost) = closing.end().await {
-                tracing::warn!("not all changes have reached the cluster: {lost}");
+                tracing::warn!("some changes did not reach the cluster: {lost}");
             }
         });
         Connection { client, dropped, behind: Arc::default() }

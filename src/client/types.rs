@@ -36,7 +36,7 @@ pub enum ConnectError {
         reason: String,
     },
     /// The masters belong to another cluster, or speak another protocol.
-    #[error("the masters refused this client: {0}")]
+    #[error("the masters rejected this client: {0}")]
     Refused(String),
 }
 

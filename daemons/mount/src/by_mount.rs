@@ -18,13 +18,13 @@ const EX_FAIL: u8 = 32;
 const DEFAULTS: &str = "rw,suid,dev,exec,async,nodirsync,atime,diratime,nolazytime,symfollow";
 
 #[derive(Parser)]
-#[command(name = "mount.mooseng", version, about = "Mounts a MooseNG cluster for mount(8)")]
+#[command(name = "mount.mooseng", version, about = "Mount a MooseNG filesystem (mount(8) helper)")]
 struct Cli {
-    /// Masters, separated by commas; `none` stands for the configured ones
+    /// Comma-separated list of masters, or `none` to use the masters from the configuration
     source: String,
-    /// Directory to mount on
+    /// Mount point
     dir: String,
-    /// Mount options, separated by commas
+    /// Comma-separated mount options
     #[arg(short)]
     options: Vec<String>,
     /// Ignore unknown options
@@ -33,13 +33,13 @@ struct Cli {
     /// Check everything, but do not mount
     #[arg(short)]
     fake: bool,
-    /// Accepted without effect: /etc/mtab is never written
+    /// Ignored: /etc/mtab is never written
     #[arg(short)]
     no_mtab: bool,
     /// Print what was mounted
     #[arg(short)]
     verbose: bool,
-    /// Mount namespace: the id of a process in it, or its file
+    /// Mount namespace to use, given as the PID of a process in it or as a namespace file
     #[arg(short = 'N')]
     namespace: Option<String>,
     /// Filesystem type, as in fstab

@@ -23,14 +23,17 @@ impl Options {
     /// Refuses what is wrong whatever the disk holds. Returns the size, bytes.
     pub(super) fn check(&self) -> Result<u64, Fail> {
         if let Some(dir) = self.dir.as_ref().filter(|dir| !dir.is_absolute()) {
-            return Err(Fail::usage(format!("cache_dir={}: give an absolute path", dir.display())));
+            return Err(Fail::usage(format!(
+                "cache_dir={}: the path must be absolute",
+                dir.display()
+            )));
         }
         let Some(size) = &self.size else { return Ok(SIZE) };
         if self.dir.is_none() {
-            return Err(Fail::usage("cache_size needs a directory: add cache_dir=DIR"));
+            return Err(Fail::usage("cache_size requires a cache directory: add cache_dir=DIR"));
         }
         units::bytes(size).filter(|bytes| SIZES.contains(bytes)).ok_or_else(|| {
-            Fail::usage(format!("cache_size={size}: give a size from 16M to 64T, such as 100G"))
+            Fail::usage(format!("cache_size={size}: specify a size from 16M to 64T, such as 100G"))
         })
     }
 
@@ -43,12 +46,19 @@ impl Options {
             let dir = dir.display();
             Fail::new(match error.kind() {
                 ErrorKind::WouldBlock => {
-                    format!("cache_dir={dir}: another mount uses it; give each mount its own")
+                    format!(
+                        "cache_dir={dir}: in use by another mount; give each mount its own \
+                         directory"
+                    )
                 }
                 ErrorKind::PermissionDenied if error.raw_os_error().is_none() => {
-                    format!("cache_dir={dir}: {error}; remove it, or name a directory of your own")
+                    format!(
+                        "cache_dir={dir}: {error}; remove it, or specify a directory that you own"
+                    )
                 }
-                _ => format!("cache_dir={dir}: {error}; name a writable directory on a local disk"),
+                _ => format!(
+                    "cache_dir={dir}: {error}; specify a writable directory on a local disk"
+                ),
             })
         })
     }

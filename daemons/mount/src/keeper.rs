@@ -18,7 +18,7 @@ pub fn keep(dir: &Path) -> Result<u8, Fail> {
             continue;
         }
 
-        eprintln!("the process of the mount at {} has ended: restarting the mount", dir.display());
+        eprintln!("the mount process for {} died: restarting the mount", dir.display());
         let restarted = Command::new("systemctl").arg("restart").arg(dir).status();
         if !restarted.map_err(|error| Fail::new(format!("systemctl: {error}")))?.success() {
             std::thread::sleep(PAUSE * 10);

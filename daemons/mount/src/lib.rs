@@ -49,16 +49,16 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The command line of `mooseng-mount`.
 #[derive(Default, Parser)]
-#[command(name = "mooseng-mount", version, about = "Mounts a MooseNG cluster")]
+#[command(name = "mooseng-mount", version, about = "Mount a MooseNG filesystem")]
 pub struct Cli {
-    /// The credential file of an export, or masters as HOST or HOST:PORT, separated by commas; the
-    /// configured ones if only DIR is given
+    /// An export's credential file or a comma-separated list of masters (HOST or HOST:PORT),
+    /// followed by the mount point. If only DIR is given, the masters come from the configuration
     #[arg(value_name = "[FILE|MASTERS] DIR", num_args = 1..=2, required = true)]
     places: Vec<String>,
-    /// Mount options as for mount(8), separated by commas: ro, noexec, suid, dev, noatime,
-    /// allow_other, noallow_other, nolock, sync_close, exact, open_age=SECONDS, allow_idmap, retry, remount, ...;
-    /// also config=FILE, threads=N, credential=FILE, subdir=PATH, region=NAME, metrics=ADDR,
-    /// cache_dir=DIR, cache_size=SIZE, and export=NAME for an open export
+    /// Comma-separated mount options, as for mount(8): ro, noexec, suid, dev, noatime, allow_other,
+    /// noallow_other, nolock, sync_close, exact, open_age=SECONDS, allow_idmap, retry, remount,
+    /// ...; also config=FILE, threads=N, credential=FILE, subdir=PATH, region=NAME, metrics=ADDR,
+    /// cache_dir=DIR, cache_size=SIZE, and export=NAME to select an open export
     #[arg(short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
     /// Stay in the foreground, for systemd services and containers
@@ -70,14 +70,13 @@ pub struct Cli {
     /// Configuration file
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Threads that answer the kernel; 0 means one for each processor
+    /// Number of threads that handle FUSE requests; 0 means one per CPU
     #[arg(long, default_value_t = 0)]
     threads: usize,
-    /// Replace the process of the mount at DIR by this program, with the same options and without
-    /// unmounting
+    /// Upgrade the running mount at DIR to this binary without unmounting, keeping its options
     #[arg(long, conflicts_with_all = ["options", "foreground", "config", "threads", "takeover"])]
     upgrade: bool,
-    /// Serve the running mount at DIR in place of its process, which must have the same export
+    /// Take over the running mount at DIR from its current process, which must use the same export
     #[arg(long)]
     takeover: bool,
     /// Restart the systemd unit of the mount at DIR whenever its process has crashed
@@ -200,7 +199,7 @@ fn check(cli: &Cli) -> Result<(Config, Plan), Fail> {
                 (config.masters_or(named)?, dir)
             }
         }
-        [] => return Err(Fail::usage("no directory to mount on")),
+        [] => return Err(Fail::usage("no mount point specified")),
     };
     let mut admission = Admission {
         export: flags.export.clone(),
@@ -224,14 +223,14 @@ fn check(cli: &Cli) -> Result<(Config, Plan), Fail> {
     }
     if masters.is_empty() {
         return Err(Fail::usage(
-            "no masters: use mooseng-mount MASTERS DIR, or set masters in [cluster]",
+            "no masters specified: use mooseng-mount MASTERS DIR, or set masters in [cluster]",
         ));
     }
     flags.metrics =
         mooseng_process::metrics::address(flags.metrics.as_deref(), address::MOUNT_METRICS_PORT)?;
     if let Some(region) = flags.region.as_ref().filter(|it| it.is_empty() || it.contains('=')) {
         return Err(Fail::usage(format!(
-            "region={region}: name a region as `mooseng region list` shows it"
+            "region={region}: specify a region name from `mooseng region list`"
         )));
     }
     mooseng_fuse::check_options(&options).map_err(Fail::usage)?;
@@ -374,7 +373,7 @@ impl Process<'_> {
             predecessor.as_ref().map(|it| Greeting { takes_back, ..it.greeted.greeting });
         let inherits = predecessor.as_ref().is_some_and(Predecessor::has_session);
         let listen = || {
-            mooseng_process::metrics::listen(plan.flags.metrics.as_deref(), "the option metrics=")
+            mooseng_process::metrics::listen(plan.flags.metrics.as_deref(), "the metrics= option")
         };
         let mut listener = if inherits { None } else { listen().await? };
         // A paused mount would end with this process. An upgrade must give up in time.
@@ -414,7 +413,7 @@ impl Process<'_> {
         let remembering = remembering.unwrap_or_else(remember);
         if inherits {
             plan.views.iter().for_each(|file| views::record(&client, file));
-            let lacks = |fail: &Fail| tracing::warn!("the mount goes on without an option: {fail}");
+            let lacks = |fail: &Fail| tracing::warn!("continuing without a mount option: {fail}");
             listener = listen().await.inspect_err(lacks).unwrap_or_default();
             match self.stopped.take() {
                 Some(stopped) => client.inherit_cache(&stopped),
@@ -440,8 +439,8 @@ impl Process<'_> {
         // The file of this mount is removed by then.
         let _ = remembering.await;
         self.stopped = Some(client);
-        ended.map_err(|e| Fail::new(format!("not all changes reached the cluster: {e}")))?;
-        left.map_err(|e| Fail::new(format!("the connection to the kernel has failed: {e}")))
+        ended.map_err(|e| Fail::new(format!("some changes did not reach the cluster: {e}")))?;
+        left.map_err(|e| Fail::new(format!("the FUSE connection to the kernel failed: {e}")))
     }
 }
 
@@ -467,7 +466,7 @@ async fn connect(
             let admission = Some(admission.clone());
             match Client::connect_after(settings.clone(), admission, predecessor).await {
                 Err(error @ ConnectError::Unreachable { .. }) if insists => {
-                    tracing::warn!(%error, "the mount has no session yet, and tries again");
+                    tracing::warn!(%error, "cannot open a session yet; retrying");
                     backoff.wait().await;
                 }
                 outcome => return outcome,
@@ -493,7 +492,7 @@ fn announce(
         mooseng_process::exposure::warn_if_open(client.trust());
         tracing::info!(dir = %mounted.dir().display(), cluster = %client.cluster(), "mounted");
     };
-    let failed = |e: std::io::Error| Fail::new(format!("cannot go on in the background: {e}"));
+    let failed = |e: std::io::Error| Fail::new(format!("cannot continue in the background: {e}"));
     (detach != Detach::BeforeLogging).then(log);
     if detach != Detach::Never {
         writeln!(std::io::stdout(), "{READY}")
@@ -511,7 +510,9 @@ async fn prepare(client: &Arc<Client>, plan: &Plan) -> Result<(), Fail> {
     let flags = &plan.flags;
     let export = client.trust().credential().export.clone();
     if flags.export.is_empty() && !export.is_empty() {
-        tracing::info!("this mount uses the open export {export}; -o export=NAME chooses another");
+        tracing::info!(
+            "using the open export {export}; select a different one with -o export=NAME"
+        );
     }
     flags.cache.open(client).await?;
     let failed = |errno| {
@@ -543,21 +544,26 @@ async fn serve_until_unmounted(
         signal = stop.wait() => signal,
         outcome = door.wait(&mut mounted) => {
             match &outcome {
-                Ok(Left::Returned(_)) => tracing::warn!("the new process has failed: this one goes on"),
-                Ok(Left::HandedOver) => tracing::info!("another process serves the mount now"),
+                Ok(Left::Returned(_)) => tracing::warn!(
+                    "the new process failed; this process continues to serve the mount"
+                ),
+                Ok(Left::HandedOver) => tracing::info!("another process took over the mount"),
                 Ok(Left::Unmounted) => tracing::info!("unmounted"),
-                Err(error) => tracing::error!(%error, "the connection to the kernel failed: the mount ends"),
+                Err(error) => tracing::error!(
+                    %error,
+                    "the FUSE connection to the kernel failed; exiting"
+                ),
             }
             return outcome;
         }
     };
     drop(door);
-    tracing::info!(signal, "signal received: the mount ends");
+    tracing::info!(signal, "signal received; unmounting");
     // A supervisor that sees the mount gone may stop the network or the local daemons.
     // `Client::end` reports a failure.
     _ = tokio::time::timeout(WRITTEN_BACK_WITHIN, client.write_back_all()).await;
     if let Err(error) = mounted.unmount(PATIENCE).await {
-        tracing::warn!(%error, "the unmount is not complete: the process ends all the same");
+        tracing::warn!(%error, "the unmount did not complete; exiting anyway");
     }
     Ok(Left::Unmounted)
 }

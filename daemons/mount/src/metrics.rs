@@ -17,20 +17,20 @@ pub struct Sample {
 /// All metrics of a mount.
 pub const METRICS: &[Metric<Sample>] = metric_list! {
     Gauge mount_info [version] "Always 1." |_| vec![by(VERSION, 1)];
-    Counter mount_requests [request] "Requests of the kernel." |now| now.requests.iter().map(|(kind, count, _)| by(kind, *count)).collect();
-    Histogram mount_wait_seconds [request] "Time to answer the requests that had to wait."
+    Counter mount_requests [request] "FUSE requests from the kernel." |now| now.requests.iter().map(|(kind, count, _)| by(kind, *count)).collect();
+    Histogram mount_wait_seconds [request] "Latency of the FUSE requests that had to wait."
         |now| now.requests.iter().map(|(kind, _, times)| (vec![(*kind).to_owned()], Value::Times(*times))).collect();
     Counter mount_operations [] "Operations sent to the masters." |now| one(now.client.operations);
-    Counter mount_queries [] "Calls with queries sent to the masters." |now| one(now.client.queries);
-    Counter mount_retries [] "Calls to masters that were repeated." |now| one(now.client.retries);
+    Counter mount_queries [] "Query requests sent to the masters." |now| one(now.client.queries);
+    Counter mount_retries [] "Requests to the masters that were retried." |now| one(now.client.retries);
     Counter mount_read_bytes [] "Bytes read from chunkservers." |now| one(now.client.read_bytes);
-    Counter mount_cache_read_bytes [] "Bytes read from the cache on the local disk." |now| one(now.client.cache_read_bytes);
-    Counter mount_cache_dropped_bytes [] "Bytes that this cache did not store, because its disk was full, slow or failing." |now| one(now.client.cache_dropped_bytes);
-    Counter mount_written_bytes [] "Bytes written to chunks, without copies and parity." |now| one(now.client.written_bytes);
-    Counter mount_corrupt_reads [] "Reads that met a damaged replica." |now| one(now.client.corrupt_reads);
+    Counter mount_cache_read_bytes [] "Bytes read from the local disk cache." |now| one(now.client.cache_read_bytes);
+    Counter mount_cache_dropped_bytes [] "Bytes that the local disk cache did not store because its disk was full, slow or failing." |now| one(now.client.cache_dropped_bytes);
+    Counter mount_written_bytes [] "Bytes written to chunks, not counting extra replicas or parity." |now| one(now.client.written_bytes);
+    Counter mount_corrupt_reads [] "Reads that hit a damaged replica." |now| one(now.client.corrupt_reads);
     Counter mount_failed_writebacks [] "Write-backs that failed." |now| one(now.client.failed_writebacks);
-    Counter mount_lost_bytes [] "Written bytes that were lost while no program could be told." |now| one(now.client.lost_bytes);
-    Counter mount_lost_sessions [] "Sessions that the masters have ended." |now| one(now.client.sessions_lost);
+    Counter mount_lost_bytes [] "Written bytes that were lost when the error could not be reported to any application." |now| one(now.client.lost_bytes);
+    Counter mount_lost_sessions [] "Sessions ended by the masters." |now| one(now.client.sessions_lost);
     Gauge mount_dirty_bytes [] "Written bytes that are not committed yet." |now| one(now.client.dirty_bytes);
-    Gauge mount_open_files [] "Files that programs have open." |now| one(now.open_files as u64);
+    Gauge mount_open_files [] "Files that applications have open." |now| one(now.open_files as u64);
 };

@@ -91,7 +91,7 @@ pub(super) async fn end(client: Arc<Client>) {
         // If this mount ends first, the file stays for the next one.
         if client.end_dead_session_eventually(dead.nonce).await.is_ok() {
             let _ = std::fs::remove_file(&dead.path);
-            tracing::info!("the session of a mount that died on this machine is over");
+            tracing::info!("closed the session of a dead mount process on this machine");
         }
     }
 }

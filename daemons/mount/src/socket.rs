@@ -141,7 +141,7 @@ impl Greeted {
             mooseng_fuse::receive_descriptor(stream)?.ok_or(io::ErrorKind::UnexpectedEof)?;
         let greeting: Greeting = receive(stream)?;
         if greeting.format > FORMAT {
-            return Err(io::Error::other("the mount is of a newer version than this program"));
+            return Err(io::Error::other("the mount runs a newer version than this program"));
         }
         // A successor that gave up could miss the handover, which has its own deadline.
         stream.set_read_timeout(None).map(|()| Greeted { greeting, device })

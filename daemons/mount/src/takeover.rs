@@ -31,9 +31,13 @@ fn reach(dir: &Path) -> Result<(PathBuf, Greeted, UnixStream), Fail> {
         .map_err(|e| Fail::at(dir, e))?
         .filter(|it| it.kind == KIND && it.is_whole);
     let entry =
-        entry.ok_or_else(|| Fail::at(dir, "MooseNG is not mounted there: name a mount point"))?;
+        entry.ok_or_else(|| Fail::at(dir, "MooseNG is not mounted there: specify a mount point"))?;
     let (greeted, stream) = Greeted::by(&entry.device).map_err(|e| {
-        Fail::at(dir, format!("cannot reach the mount's process: {e}; wait for an upgrade that is under way, or if the process is dead, another user's or older than 0.4.0, mount anew"))
+        Fail::at(dir, format!(
+            "cannot reach the mount process: {e}; if an upgrade is in progress, wait for it; if \
+             the process is dead, belongs to another user or is older than 0.4.0, unmount and \
+             mount again"
+        ))
     })?;
     Ok((point, greeted, stream))
 }
@@ -50,7 +54,7 @@ pub(super) fn upgrade(dir: &Path) -> Result<(), Fail> {
     match asked().map_err(|e| Fail::at(dir, e))?.lines().last() {
         Some(super::READY) => Ok(()),
         Some(why) => Err(Fail::new(why.trim_start_matches("mooseng-mount: "))),
-        None => Err(Fail::at(dir, "the new process has ended without a word: see the mount's log")),
+        None => Err(Fail::at(dir, "the new process exited without a message: see the mount's log")),
     }
 }
 
@@ -81,7 +85,7 @@ impl Predecessor {
         let received =
             io::stdin().as_fd().try_clone_to_owned().and_then(|it| Greeted::receive(&it.into()));
         let mut greeted =
-            received.map_err(|e| Fail::new(format!("the standard input has no mount: {e}")))?;
+            received.map_err(|e| Fail::new(format!("no mount was passed on standard input: {e}")))?;
         greeted.greeting.nonce = 0;
         Ok(Predecessor { greeted, kind: Kind::Crashed })
     }
@@ -114,12 +118,14 @@ impl Predecessor {
         socket::send(&stream, &request).map_err(failed)?;
         let reply = socket::receive::<TakeoverReply>(&stream);
         let reply = reply.map_err(|e| {
-            Fail::at(&config.dir, format!("the mount has ended, or has another successor: {e}"))
+            Fail::at(&config.dir, format!(
+                "the mount process exited, or another process is taking over: {e}"
+            ))
         })?;
         let refused = || {
             Fail::at(
                 &config.dir,
-                format!("the old process goes on, because {}; try again", reply.refusal),
+                format!("the old process keeps the mount because {}; try again", reply.refusal),
             )
         };
         let handover = reply.handover.as_ref().ok_or_else(refused)?;
@@ -136,7 +142,9 @@ impl Predecessor {
 /// back, which it says by a byte. One of version 0.4.0 has ended without waiting.
 fn confirm(mut stream: &UnixStream) -> io::Result<()> {
     if stream.write_all(&[1]).is_err() && has_byte(stream) {
-        return Err(io::Error::other("the old process goes on, because this one was too slow"));
+        return Err(io::Error::other(
+            "the old process keeps the mount because this one was too slow",
+        ));
     }
     Ok(())
 }
@@ -183,7 +191,7 @@ impl Door {
     ) -> Door {
         let listener = socket::path(&mounted.device()).and_then(socket::NamedListener::bind);
         let listener = listener.inspect_err(
-            |error| tracing::info!(%error, "this mount cannot be upgraded without an unmount"),
+            |error| tracing::info!(%error, "this mount cannot be upgraded without unmounting"),
         );
         Door { listener: listener.ok(), crashes, started_in, views }
     }
@@ -217,7 +225,8 @@ impl Door {
         let started = || {
             let in_front = || {
                 io::Error::other(
-                    "the mount runs in the foreground: start its command with --takeover instead",
+                    "the mount runs in the foreground: run its command again with --takeover \
+                     instead",
                 )
             };
             let dir = self.started_in.as_ref().ok_or_else(in_front)?;
@@ -268,7 +277,7 @@ async fn hand_over(
     };
     let outcome = tokio::select! {
         biased;
-        () = has_left => Err("the new process has ended"),
+        () = has_left => Err("the new process exited"),
         outcome = mounted.hand_over(greeted.greeting.nonce) => outcome,
     };
     if let Some(file) = views.filter(|_| outcome.is_ok()) {
@@ -278,7 +287,7 @@ async fn hand_over(
     let reply = TakeoverReply { refusal, handover: outcome.ok() };
     let is_sent = socket::send(&stream, &reply).is_ok();
     let Some(handover) = reply.handover else {
-        tracing::warn!("this process keeps the mount, because {}", reply.refusal);
+        tracing::warn!("takeover failed; this process keeps the mount because {}", reply.refusal);
         return None;
     };
     if !is_sent || confirms && !is_confirmed(&stream) {

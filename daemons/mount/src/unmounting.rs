@@ -11,11 +11,12 @@ use std::process::ExitCode;
 /// How to unmount.
 #[derive(Clone, Copy, Default, clap::Args)]
 pub struct Manner {
-    /// Detach the mount now even if files are open; these stay usable until they are closed
+    /// Detach the mount immediately even if files are open; they remain usable until they are
+    /// closed
     #[arg(long, short)]
     lazy: bool,
-    /// Do not wait until all is durable, and make the calls of programs fail; written data may be
-    /// lost
+    /// Unmount without waiting for changes to become durable; applications' system calls fail, and
+    /// written data may be lost
     #[arg(long, short)]
     force: bool,
 }
@@ -33,8 +34,8 @@ pub fn unmount(dir: &Path, Manner { lazy, force }: Manner) -> Result<PathBuf, Fa
     };
     let mount = Unmounting::open(&point).map_err(|e| failed(&e))?;
     if !lazy && !force {
-        let remedy = "a loss is final and reported once, all else needs a working cluster: \
-                      repeat the command, or unmount with --force";
+        let remedy = "lost data is reported only once and cannot be recovered, and pending changes \
+            need a working cluster: run the command again, or unmount with --force";
         sync(&mount).map_err(|why| failed(&format!("still mounted: {why}; {remedy}")))?;
     }
     let busy = |e: &io::Error| e.kind() == io::ErrorKind::ResourceBusy;
@@ -61,7 +62,7 @@ pub fn unmount(dir: &Path, Manner { lazy, force }: Manner) -> Result<PathBuf, Fa
         && sync(&rest).map_err(|why| failed(&format!("unmounted, but {why}")))? == Synced::Unknown
     {
         let older =
-            "the mount's process is of an older version; its data is durable when it has ended";
+            "the mount process runs an older version; its data will be durable once it exits";
         eprintln!("{}: {older}", dir.display());
     }
     Ok(point)
@@ -81,29 +82,33 @@ pub fn end(point: &Path) -> Result<(), Fail> {
 
 fn sync(mount: &Unmounting) -> Result<Synced, String> {
     match mount.sync() {
-        Ok(Synced::Missing(what)) => Err(format!("not all is durable: {what}")),
+        Ok(Synced::Missing(what)) => Err(format!("some changes are not durable: {what}")),
         Ok(synced) => Ok(synced),
-        Err(error) => Err(format!("the mount does not say whether all is durable: {error}")),
+        Err(error) => Err(format!("cannot determine whether all changes are durable: {error}")),
     }
 }
 
 #[derive(Parser)]
-#[command(name = "umount.mooseng", version, about = "Unmounts a MooseNG cluster for umount(8)")]
+#[command(
+    name = "umount.mooseng",
+    version,
+    about = "Unmount a MooseNG filesystem (umount(8) helper)"
+)]
 struct Cli {
-    /// The mount point
+    /// Mount point
     dir: PathBuf,
     #[command(flatten)]
     manner: Manner,
-    /// Make the mount read-only if it cannot be unmounted
+    /// Remount read-only if the unmount fails
     #[arg(short)]
     read_only: bool,
-    /// Accepted without effect: /etc/mtab is never written
+    /// Ignored: /etc/mtab is never written
     #[arg(short)]
     no_mtab: bool,
-    /// Accepted without effect
+    /// Ignored; accepted for compatibility with umount(8)
     #[arg(short)]
     verbose: bool,
-    /// Mount namespace: the id of a process in it, or its file
+    /// Mount namespace to use, given as the PID of a process in it or as a namespace file
     #[arg(short = 'N')]
     namespace: Option<String>,
     /// Filesystem type
@@ -117,7 +122,7 @@ pub(super) fn main() -> ExitCode {
         super::by_mount::enter(cli.namespace.as_deref())?;
         let Err(fail) = unmount(&cli.dir, cli.manner) else { return Ok(0) };
         if cli.read_only && mooseng_fuse::remount(&cli.dir, &["ro".to_owned()]).is_ok() {
-            return Err(Fail::new(format!("{fail}; the mount is read-only now")));
+            return Err(Fail::new(format!("{fail}; the mount is now read-only")));
         }
         Err(fail)
     })

@@ -31,7 +31,11 @@ pub(super) fn record(client: &Client, path: &Path) {
             Some(failed) => return file = Some(failed),
         };
         if let Err(error) = &written {
-            tracing::warn!(%error, "after a crash, the pods that have a snapshot open must restart");
+            tracing::warn!(
+                %error,
+                "cannot record which snapshots are in use; if this mount crashes, pods that have a \
+                 snapshot open must be restarted"
+            );
             discard(&path);
         }
         file = Some(written);

@@ -47,7 +47,8 @@ async fn report(masters: &[String], insists: bool) -> Infallible {
         found.extend(probe.await.ok());
     }
     let left = CONNECT.saturating_sub(began.elapsed()).as_secs_f64().round();
-    let end = if insists { "keeps trying".to_owned() } else { format!("gives up in {left} s") };
+    let end =
+        if insists { "will keep trying".to_owned() } else { format!("giving up in {left} s") };
     eprintln!("{}: waiting for a master: {}; {end}", super::NAME, found.join(", "));
     std::future::pending().await
 }
@@ -55,12 +56,12 @@ async fn report(masters: &[String], insists: bool) -> Infallible {
 async fn probe(master: String) -> String {
     match tokio::time::timeout(PROBE, TcpStream::connect(&master)).await {
         Ok(Ok(_)) => format!(
-            "{master} accepts connections, but no master leads yet, or it refuses this credential"
+            "{master} accepts connections, but there is no leader yet or it rejects this credential"
         ),
         Ok(Err(error)) => {
             let error = error.to_string();
             format!("{master}: {}", error.split(" (os error").next().unwrap_or(&error))
         }
-        Err(_) => format!("{master} does not answer"),
+        Err(_) => format!("{master} is not responding"),
     }
 }

@@ -157,7 +157,12 @@ impl Cache {
         self.dirty.changed(bytes, 0);
         if closed && bytes > 0 && !is_kept {
             self.dirty.lost.fetch_add(bytes as u64, Ordering::Relaxed);
-            tracing::error!(inode, ?name, bytes, "written data of a closed file is lost");
+            tracing::error!(
+                inode,
+                ?name,
+                bytes,
+                "lost data that was written to a file before it was closed"
+            );
         }
     }
 

@@ -98,7 +98,11 @@ impl InodeState {
         // and simulations panic.
         invariant!(same || cfg!(not(debug_assertions)), "{expected:?}, then {real:?}");
         if !same {
-            tracing::error!(?expected, ?real, "an operation was answered early, but differently");
+            tracing::error!(
+                ?expected,
+                ?real,
+                "the masters' result differs from the one that this client already returned"
+            );
             self.forget_all();
         }
     }

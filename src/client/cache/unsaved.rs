@@ -24,9 +24,9 @@ pub type Name = (InodeId, Bytes);
 /// Why accepted bytes or changes cannot be stored in their place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Loss {
-    #[error("the mount's session has ended")]
+    #[error("the client's session ended")]
     SessionEnded,
-    #[error("its write-back has failed: {0}")]
+    #[error("write-back failed: {0}")]
     NotWritten(Errno),
     #[error("an earlier file could not be written")]
     BehindLostFile,

@@ -162,7 +162,11 @@ impl DiskCache {
     fn warn(&self, error: &io::Error) {
         if !self.has_warned.swap(true, Ordering::Relaxed) {
             let dir = &self.place;
-            tracing::warn!(%dir, %error, "the cache does not keep all data; reads go to the chunkservers");
+            tracing::warn!(
+                %dir,
+                %error,
+                "the disk cache could not store some data; it will be read from the chunkservers"
+            );
         }
     }
 

@@ -529,7 +529,10 @@ impl Writers {
             Ok(reply) => reply,
             Err(MasterError::Closed | MasterError::Denied(_)) => return Err(OpenError::Closed),
             Err(error) => {
-                tracing::warn!(%error, "the masters opened no chunk; written data waits in memory");
+                tracing::warn!(
+                    %error,
+                    "the masters did not allocate a chunk; written data stays buffered in memory"
+                );
                 return Err(OpenError::Errno(Errno::EIO));
             }
         };

@@ -29,8 +29,8 @@ impl Frontend {
         if self.files.opens(inode).is_changed_elsewhere() && is_first(&self.warned.mappings) {
             tracing::warn!(
                 %inode,
-                "a program writes through a mapping to a file that another mount changes too; \
-                 if both write to one page, one change is lost"
+                "a process is writing through mmap to a file that another client is also \
+                 modifying; if both write to the same page, one change will be lost"
             );
         }
     }
@@ -58,8 +58,8 @@ impl Frontend {
         {
             tracing::warn!(
                 inode = %request.inode,
-                "an SQLite database in WAL mode seems to be open on another mount too, which can corrupt it; \
-                 use journal_mode=DELETE"
+                "an SQLite database in WAL mode appears to be open on another client too, which \
+                 can corrupt it; use journal_mode=DELETE"
             );
         }
     }

@@ -109,9 +109,10 @@ impl Frontend {
                 sleep(REST + seam::now().since(began) * 3).await;
                 longest = PAUSES[1];
             }
-            Err("the mount has lost its session meanwhile")
+            Err("the mount lost its session during the takeover")
         };
-        let busy = "the mount has not come to rest within a minute: the cluster is slow or full, or a program waits for a lock on a kernel before 6.9";
+        let busy = "the mount could not be paused within a minute: the cluster is slow or full, or \
+            a process is waiting for a lock on a kernel older than 6.9";
         let all = timeout(HANDED_WITHIN, Box::pin(pauses)).await.unwrap_or(Err(busy))?;
         std::mem::forget(attempt);
         Ok(all)
@@ -135,7 +136,8 @@ impl Frontend {
         let rescued = timeout(RESCUED_WITHIN, self.client.await_rescues()).await;
         if guard!(TAKEOVER_PAUSES_BESIDE_RESCUE, rescued.is_err()) {
             return Err(
-                "the mount holds unsaved files that it cannot rescue yet: its log says why",
+                "the mount holds unsaved files that it cannot rescue yet: see its log for the \
+                 reason",
             );
         }
         Ok(())

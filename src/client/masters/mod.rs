@@ -62,7 +62,7 @@ pub enum MasterError {
 impl std::fmt::Display for MasterError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            MasterError::TimedOut(why) => write!(f, "no answer in time: {why}"),
+            MasterError::TimedOut(why) => write!(f, "timed out: {why}"),
             MasterError::Refused(why) | MasterError::Denied(why) => f.write_str(why),
             MasterError::Closed => f.write_str("the client is closed"),
         }

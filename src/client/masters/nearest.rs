@@ -188,7 +188,10 @@ impl Nearest {
             .first()
             .filter(|first| can_compare && !state.is_fixed && first.1 != *state.region)
         {
-            tracing::info!(region = nearest, "this mount is in the region of the nearest master");
+            tracing::info!(
+                region = nearest,
+                "using the region of the nearest master as this client's region"
+            );
             state.region = nearest.as_str().into();
             state.master = None;
         }

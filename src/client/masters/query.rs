@@ -295,7 +295,7 @@ impl Queries {
         let until = seam::now() + self.masters.limits.operation_deadline;
         self.masters.call::<calls::Query>(request, until).await.map_err(|error| {
             if !matches!(error, MasterError::Denied(_)) {
-                tracing::warn!(%error, "queries got no answer and fail with EIO");
+                tracing::warn!(%error, "metadata queries got no response and failed with EIO");
             }
             error.into()
         })

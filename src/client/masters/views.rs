@@ -182,7 +182,8 @@ impl Views {
                 Entry::Occupied(known) => *known.get(),
                 Entry::Vacant(_) if views.len() >= VIEWS_MAX => {
                     tracing::warn!(
-                        "this mount has shown {VIEWS_MAX} snapshots of directories: mount it again to see more"
+                        "this mount reached its limit of {VIEWS_MAX} directory snapshots: unmount \
+                         and mount it again to access more"
                     );
                     return Err(Errno::EOVERFLOW);
                 }

@@ -93,7 +93,8 @@ impl Client {
         let done = self.run_on_xattrs(ino, op).await;
         if done == Err(Errno::EBUSY) {
             tracing::warn!(
-                "an ACL is refused: a mount of its volume is older than 0.3.0, or than the masters' upgrade; mount that again"
+                "cannot set an ACL: a client of this volume is older than 0.3.0, or was mounted \
+                 before the masters were upgraded; unmount that client and mount it again"
             );
         }
         done

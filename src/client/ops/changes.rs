@@ -52,7 +52,7 @@ impl Client {
         request: pb::SnapshotRequest,
     ) -> Result<pb::SnapshotReply, String> {
         if !self.session.masters_have(Feature::Sending) {
-            return Err("the masters are too old to send snapshots: upgrade them".to_owned());
+            return Err("the masters are too old for off-site backups: upgrade them".to_owned());
         }
 
         let request = pb::SnapshotRequest { base: self.root().get(), ..request };
@@ -60,9 +60,12 @@ impl Client {
             Ok(pb::AdminAnswer { answer: Some(Answer::Snapshots(reply)), .. }) => Ok(reply),
             Ok(refusal) => Err(refusal.message),
             Err(Errno::EACCES | Errno::EPERM) => Err(
-                "this credential may not take snapshots: make one with `mooseng export create NAME --volume DIR --send`".to_owned(),
+                "this credential is not allowed to take snapshots: create one that is with \
+                 `mooseng export create NAME --volume DIR --send`".to_owned(),
             ),
-            Err(errno) => Err(format!("the masters do not answer ({errno}): see `mooseng status`")),
+            Err(errno) => Err(format!(
+                "the masters are not responding ({errno}): see `mooseng status`"
+            )),
         }
     }
 

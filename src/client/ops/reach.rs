@@ -30,8 +30,8 @@ impl Client {
         let addresses = [std::slice::from_ref(&first.address), &first.others].concat().join(", ");
         Some(format!(
             "this machine cannot reach any of the {} chunkservers that it tried (s{} is at \
-             {addresses}), so reads and writes will fail: open the way to them, or give them an \
-             address in this network with `mooseng setup --advertise`",
+             {addresses}), so reads and writes will fail: check routes and firewalls, or give the \
+             chunkservers an address on this network with `mooseng setup --advertise`",
             servers.len(),
             first.server
         ))

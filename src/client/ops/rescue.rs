@@ -104,7 +104,7 @@ impl Client {
             .flat_map(|job| (1..job.path.0.len()).map(|len| &job.path.0[..len]))
             .collect();
         for (path, cause) in undone.iter().filter(|(path, _)| !kept.contains(&path.0[..])) {
-            tracing::error!(%path, %cause, "the last change of this name or its attributes is lost");
+            tracing::error!(%path, %cause, "lost the last change to this entry or its attributes");
             self.rescues.add(path, *cause, UnsavedFate::Undone);
         }
         jobs
@@ -128,12 +128,25 @@ impl Client {
         match outcome {
             Ok(storing::Rescued { dir, file: rescued, is_partial }) => {
                 mark!("file rescued");
-                tracing::warn!(%path, %rescued, is_partial, %cause, "a file could not be stored in its place, and is rescued");
+                tracing::warn!(
+                    %path,
+                    %rescued,
+                    is_partial,
+                    %cause,
+                    "a file could not be saved at its own path and was moved to the rescue \
+                     directory"
+                );
                 self.rescues.rescued(number, dir, is_partial);
             }
             Err(errno) if is_final(errno) => {
                 mark!("rescue refused");
-                tracing::error!(%path, bytes, %cause, %errno, "written data is lost, because this mount may not rescue it");
+                tracing::error!(
+                    %path,
+                    bytes,
+                    %cause,
+                    %errno,
+                    "written data was lost because this client is not allowed to rescue it"
+                );
                 self.cache.dirty.lost.fetch_add(bytes as u64, Ordering::Relaxed);
                 self.rescues.lost(number);
             }

@@ -208,7 +208,11 @@ impl Client {
         // Limit the wait: the masters end the whole session if a recalled inode is not given back
         // within 90 s, and a single write-back may take longer than that to fail.
         if tokio::time::timeout(GIVEN_UP_AFTER, committed).await.is_err() {
-            tracing::error!(inode = %inode.id, %errno, "write-back of a recalled file failed");
+            tracing::error!(
+                inode = %inode.id,
+                %errno,
+                "write-back failed for a file whose lease was recalled"
+            );
             self.writeback.give_up(&inode, errno);
         }
         // The client commits later writes without a lease.

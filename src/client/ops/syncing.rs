@@ -40,24 +40,27 @@ impl fmt::Display for NotDurable {
             let named = named.collect::<Vec<_>>().join(", ");
             let more = if count > FILES_NAMED_MAX { ", ..." } else { "" };
             parts.push(format!(
-                "{bytes} bytes of {count} files (inodes {named}{more}) are not stored"
+                "{bytes} bytes in {count} files (inodes {named}{more}) are not stored"
             ));
         }
         if self.changes_wait {
-            parts.push("changes of names, attributes or small files wait for the masters".into());
+            parts.push(
+                "changes to entries, attributes or small files are waiting for the masters".into(),
+            );
         }
-        let fate = if self.rescued_files > 0 { "not in their place" } else { "lost" };
+        let fate =
+            if self.rescued_files > 0 { "not saved at their original paths" } else { "lost" };
         if self.lost_bytes > 0 {
             parts.push(format!("{} bytes of closed files are {fate}", self.lost_bytes));
         }
         if self.lost_changes > 0 {
             let count = self.lost_changes;
-            parts.push(format!("{count} changes of names, attributes or small files are {fate}"));
+            parts.push(format!("{count} changes to entries, attributes or small files are {fate}"));
         }
         if self.rescued_files > 0 {
             let count = self.rescued_files;
             parts.push(format!(
-                "{count} files are rescued to {RESCUE_DIR}UID, as the mount's log says"
+                "{count} files were rescued to {RESCUE_DIR}UID (see the client's log)"
             ));
         }
         if parts.is_empty() {

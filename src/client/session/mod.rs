@@ -610,7 +610,7 @@ impl Session {
             Ok(reply) => {
                 let errno = Errno::new(reply.errno);
                 let session = batch.request.session;
-                tracing::warn!(session, %errno, "the masters ended the session; opening another");
+                tracing::warn!(session, %errno, "the masters ended the session; opening a new one");
                 self.expire(batch.nth);
                 self.lose(batch.entries, Lost::Expired);
             }
@@ -623,7 +623,10 @@ impl Session {
                 // The masters refuse the batch for good, perhaps after they have executed it at an
                 // earlier attempt. So its sequence numbers cannot be used again, and the session
                 // cannot go on.
-                tracing::error!(%error, "the masters refused a batch; opening another session");
+                tracing::error!(
+                    %error,
+                    "the masters rejected a batch of operations; opening a new session"
+                );
                 self.expire(batch.nth);
                 self.lose(batch.entries, Lost::Expired);
                 // End the session now, or its leases and locks would block the next session for a

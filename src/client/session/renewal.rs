@@ -37,7 +37,8 @@ impl Session {
             }
             mark!("client session expired");
             tracing::warn!(
-                "this mount's session has ended, with its locks and unsynced writes: it opens a new one"
+                "this client's session ended, and its locks and unsynced writes were dropped; \
+                 opening a new session"
             );
             state.ended = true;
             // Do this under the state lock, so that a lock request and its operation belong to the
@@ -81,14 +82,15 @@ impl Session {
                 Err(MasterError::Denied(why)) => {
                     if !self.is_denied.swap(true, Relaxed) {
                         tracing::error!(
-                            "programs get EACCES, because the masters refuse this mount: {why}"
+                            "the masters rejected this client, so applications will get EACCES: \
+                             {why}"
                         );
                     }
                     let queued = self.state.lock().queue.drain(..).collect();
                     self.lose(queued, Lost::Denied);
                 }
                 Err(error) => {
-                    tracing::error!(%error, "the masters opened no session; trying again");
+                    tracing::error!(%error, "cannot open a session with the masters; retrying");
                 }
             }
             backoff.wait().await;
@@ -192,7 +194,7 @@ pub(super) async fn open_session(
             }
             return Ok((reply, client_nonce, asked));
         } else if inherited.is_some_and(|it| !guard!(TAKING_BACK_NEEDS_SESSION, it.takes_back)) {
-            let why = "the running mount has another export, or has just lost its session";
+            let why = "the running mount uses a different export, or just lost its session";
             return Err(MasterError::Refused(why.to_owned()));
         }
         mark!("a session was over before its client knew of it");

@@ -98,7 +98,10 @@ impl Session {
         unanswered: Option<Batch>,
     ) -> Option<Batch> {
         mark!("client has resumed its session");
-        tracing::info!(session = %id, "this mount's session had expired, and goes on without a loss");
+        tracing::info!(
+            session = %id,
+            "this client's session expired and was resumed; nothing was lost"
+        );
         self.cache.shares.end();
         self.cache.lose_pins();
         let lease = self.leases.current();

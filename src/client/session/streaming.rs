@@ -17,7 +17,7 @@ impl Session {
     /// Sends batches until no caller waits for an operation in the queue.
     pub(super) async fn stream(self: Arc<Session>) {
         if let Err(panic) = seam::contain(pin!(self.send_batches())).await {
-            tracing::error!(%panic, "this client cannot make changes any more: restart it");
+            tracing::error!(%panic, "this client can no longer make changes: restart it");
             Box::pin(self.abort()).await;
         }
     }

@@ -38,7 +38,7 @@ impl Session {
         let operations = dropped.len();
         tracing::error!(
             operations,
-            "the data of a renamed file is lost, and so is what was done since"
+            "the data of a renamed file was lost, along with all later operations"
         );
         self.lose(dropped, Lost::GivenUp);
         self.state.lock().losing = None;

@@ -235,7 +235,10 @@ impl WriteBack {
                 return result.and_then(|result| Errno::check(result.errno).map(|()| result));
             }
             mark!("append outlived its deadline");
-            tracing::warn!(inode = %inode.id, "appended data waits for the masters; fsync reports it");
+            tracing::warn!(
+                inode = %inode.id,
+                "appended data is still waiting for the masters; fsync will report the error"
+            );
             self.cache.failed(inode.lock().file(), Cause::Timeout(Wait::Masters).into());
             inode.changed.notify_waiters();
             self.cache.dirty.room.notify_waiters();

@@ -203,7 +203,12 @@ impl WriteBack {
     /// records the failure: each open file description reports it once.
     fn flight_failed(&self, inode: InodeId, state: &mut InodeState, flight: &Flight, errno: Errno) {
         let bytes = flight.bytes;
-        tracing::warn!(%inode, bytes, %errno, "write-back failed; fsync or close reports it");
+        tracing::warn!(
+            %inode,
+            bytes,
+            %errno,
+            "write-back failed; fsync or close will report the error"
+        );
         let file = state.file();
         file.uncommitted.flight_failed();
         let now = seam::now();
