@@ -67,16 +67,17 @@ pub(super) fn vet_key(key: &str) -> Result<()> {
         return Err(match name {
             _ if name.len() > NAME_BYTES_MAX || key.len() > KEY_BYTES_MAX => Error::KeyTooLong,
             "" => Error::BadKey(
-                "a key is the path of a file, so it neither begins with a slash nor has two in a row",
+                "object keys are file paths, so they cannot start with a slash or contain two \
+                 slashes in a row",
             ),
             "." | ".." => Error::BadKey(
-                "a key is the path of a file, so it has neither `.` nor `..` as a name",
+                "object keys are file paths, so they cannot have `.` or `..` as a component",
             ),
             _ if name.contains('\0') => {
-                Error::BadKey("a key is the path of a file, so it has no NUL")
+                Error::BadKey("object keys are file paths, so they cannot contain NUL")
             }
             UPLOADS => {
-                Error::BadKey("the name .mooseng-uploads is reserved for unfinished uploads")
+                Error::BadKey("the name .mooseng-uploads is reserved for incomplete uploads")
             }
             _ => continue,
         });

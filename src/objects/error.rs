@@ -15,12 +15,18 @@ pub enum Error {
     NoSuchKey,
     #[error("the upload does not exist: it was completed or aborted, or has expired")]
     NoSuchUpload,
-    #[error("the bucket has objects, or files that only a mount shows, such as symbolic links")]
+    #[error(
+        "the bucket is not empty: it contains objects, or files that are visible only on a mount, \
+         such as symbolic links"
+    )]
     BucketNotEmpty,
-    #[error("the bucket exists, and CreateBucket does not change its ACL: use PutBucketAcl")]
+    #[error(
+        "the bucket already exists, and CreateBucket does not change its ACL: use PutBucketAcl"
+    )]
     BucketExists,
     #[error(
-        "a volume that shares a gateway with this one owns the public URLs of a bucket with this name: choose another name, or see `mooseng s3 release`"
+        "the public URLs for this bucket name belong to another volume on the same gateway: choose \
+         a different name, or see `mooseng s3 release`"
     )]
     UrlsTaken,
     #[error(
@@ -28,43 +34,48 @@ pub enum Error {
     )]
     StillPublic,
     #[error(
-        "this cannot become public, because a directory on its path, or that directory's default ACL, shuts other users out: choose another key, or open the directory on a mount"
+        "cannot make this public, because a directory on its path, or that directory's default \
+         ACL, denies access to other users: choose a different key, or change the directory's \
+         permissions on a mount"
     )]
     ClosedToOthers,
-    #[error("only the user who owns the bucket's directory or the object's file may change this")]
+    #[error("only the owner of the bucket's directory or the object's file can change this")]
     NotOwner,
-    #[error("the object does not meet the condition")]
+    #[error("the object does not meet the request's precondition")]
     PreconditionFailed,
-    #[error("a key has at most 1024 bytes, and 255 between two slashes")]
+    #[error("an object key must not exceed 1024 bytes, or 255 bytes between slashes")]
     KeyTooLong,
     #[error("{0}")]
     BadKey(&'static str),
     #[error(
-        "objects are files, so `a` and `a/b` cannot both exist, and no key leads through a link: choose another key"
+        "objects are files, so `a` and `a/b` cannot both exist, and a key cannot pass through a \
+         symbolic link: choose a different key"
     )]
     Conflict,
     #[error(
-        "the access key is limited to another bucket or prefix, or may not make this change: see `mooseng s3 key list`"
+        "the access key is restricted to a different bucket or prefix, or is not allowed to make \
+         this change: see `mooseng s3 key list`"
     )]
     Forbidden,
-    #[error("the bytes do not have the checksum that the request names")]
+    #[error("the data does not match the checksum in the request")]
     BadDigest,
-    #[error("a part is missing, or has another ETag or checksum")]
+    #[error("a part is missing, or its ETag or checksum does not match")]
     InvalidPart,
-    #[error("the parts are not in the order of their numbers")]
+    #[error("the parts must be listed in ascending order of part number")]
     InvalidPartOrder,
-    #[error("each part but the last needs at least 5 MiB")]
+    #[error("every part except the last must be at least 5 MiB")]
     PartTooSmall,
     #[error(
-        "other clients have changed the object or its directories meanwhile: repeat the request"
+        "another client modified the object or its parent directories concurrently: retry the \
+         request"
     )]
     Changed,
-    #[error("the cluster has not stored the change within 25 s: repeat the request")]
+    #[error("the cluster did not store the change within 25 s: retry the request")]
     Late,
-    #[error("the chunkservers with the object's bytes do not answer: see `mooseng status`")]
+    #[error("the chunkservers that store the object are not responding: see `mooseng status`")]
     Unreachable,
     #[error(
-        "the volume has reached a limit of its load, which `mooseng quota` shows: send requests more slowly"
+        "the volume reached its rate limit (see `mooseng quota`): reduce your request rate"
     )]
     Limited,
     #[error("{0}")]

@@ -111,7 +111,11 @@ impl Bucket {
             let mut page = self.list_with(listing, extras).await?;
             if !page.skipped.is_empty() {
                 let dirs = &page.skipped;
-                tracing::warn!(bucket = self.name(), ?dirs, "expiry skips unreadable directories");
+                tracing::warn!(
+                    bucket = self.name(),
+                    ?dirs,
+                    "lifecycle expiration skipped unreadable directories"
+                );
             }
 
             let is_due = |it: &&pb::KeyEntry| {

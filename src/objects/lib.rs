@@ -253,7 +253,7 @@ impl Store {
     async fn bucket_to_create(&self, name: &str, rights: &Rights) -> Result<Bucket> {
         if !is_bucket_name(name) {
             return Err(Error::BadKey(
-                "a bucket has 3 to 63 small letters, digits, dots and dashes",
+                "a bucket name must consist of 3 to 63 lowercase letters, digits, dots and hyphens",
             ));
         }
         self.bucket(name, rights).await

@@ -20,7 +20,7 @@ pub enum Refusal {
     /// It has this part, which the gateway lacks.
     #[error(
         "the gateway does not support {0} in a policy. A policy can allow s3:GetObject and \
-         s3:ListBucket to \"*\"; for other rights see `mooseng s3 key create --help`"
+         s3:ListBucket to \"*\"; for other permissions, see `mooseng s3 key create --help`"
     )]
     Unsupported(String),
 }
@@ -89,14 +89,14 @@ impl<'de> Visitor<'de> for UniqueNames {
 /// What this policy of the bucket with this name allows.
 pub fn parse(bucket: &str, document: &str) -> Parsed<PublicPolicy> {
     if document.len() > BYTES_MAX {
-        return Err(malformed("a policy has at most 20 KiB"));
+        return Err(malformed("a policy must not exceed 20 KiB"));
     }
     let json = serde_json::from_str::<UniqueNames>(document)
         .and_then(|_| serde_json::from_str(document))
-        .map_err(|why| Refusal::Malformed(format!("the policy cannot be read as JSON: {why}")))?;
+        .map_err(|why| Refusal::Malformed(format!("the policy is not valid JSON: {why}")))?;
     let top = fields(&json, &["Version", "Id", "Statement"])?;
     if top.get("Version").is_some_and(|version| !VERSIONS.iter().any(|it| version == it)) {
-        return Err(malformed("the Version of a policy is 2012-10-17 or 2008-10-17"));
+        return Err(malformed("the policy's Version must be 2012-10-17 or 2008-10-17"));
     }
 
     let mut policy = PublicPolicy::default();
@@ -108,7 +108,9 @@ pub fn parse(bucket: &str, document: &str) -> Parsed<PublicPolicy> {
 
 fn fields<'a>(value: &'a Value, known: &[&str]) -> Parsed<&'a Map<String, Value>> {
     let all =
-        value.as_object().ok_or_else(|| malformed("the policy has a part that is no object"))?;
+        value.as_object().ok_or_else(|| malformed(
+            "the policy has a value that must be a JSON object but is not",
+        ))?;
     match all.keys().find(|name| !known.contains(&name.as_str())) {
         Some(name) => Err(unsupported("the element", name)),
         None => Ok(all),
@@ -118,7 +120,7 @@ fn fields<'a>(value: &'a Value, known: &[&str]) -> Parsed<&'a Map<String, Value>
 fn required<'a>(fields: &'a Map<String, Value>, name: &str) -> Parsed<&'a Value> {
     fields
         .get(name)
-        .ok_or_else(|| Refusal::Malformed(format!("the policy lacks the element {name}")))
+        .ok_or_else(|| Refusal::Malformed(format!("the policy is missing the element {name}")))
 }
 
 fn one_or_many(value: &Value) -> &[Value] {
@@ -127,14 +129,14 @@ fn one_or_many(value: &Value) -> &[Value] {
 
 fn texts(value: &Value) -> Parsed<Vec<&str>> {
     let all = one_or_many(value).iter().map(Value::as_str).collect::<Option<_>>();
-    all.ok_or_else(|| malformed("actions, resources and prefixes are strings"))
+    all.ok_or_else(|| malformed("actions, resources and prefixes must be strings"))
 }
 
 /// A text that may end with a star.
 fn pattern(text: &str) -> Parsed<Pattern> {
     let start = text.trim_end_matches('*');
     if start.contains(['*', '?']) || start.contains("${") {
-        return Err(unsupported("the inner wildcard or variable of", text));
+        return Err(unsupported("a variable or non-trailing wildcard in", text));
     }
     Ok(Pattern { text: start.to_owned(), is_prefix: start != text })
 }
@@ -165,14 +167,15 @@ fn add(policy: &mut PublicPolicy, bucket: &str, statement: &Value) -> Parsed<()>
     }
     let prefixes = match condition {
         Some(condition) if reads => {
-            return Err(unsupported("for s3:GetObject the Condition", condition));
+            return Err(unsupported("the s3:GetObject Condition", condition));
         }
         Some(condition) => prefixes(condition)?,
         None => vec![pattern("*")?],
     };
     if (reads || lists) && !(reads && !keys.is_empty() || lists && has_bucket) {
         return Err(malformed(
-            "s3:GetObject needs a Resource BUCKET/KEY, and s3:ListBucket a BUCKET",
+            "s3:GetObject requires a Resource of the form BUCKET/KEY, and s3:ListBucket one of the \
+             form BUCKET",
         ));
     }
     policy.reads.extend(keys.into_iter().filter(|_| reads));
@@ -197,7 +200,7 @@ fn resources(bucket: &str, value: &Value) -> Parsed<(bool, Vec<Pattern>)> {
             Some(rest) if rest.starts_with('/') => keys.push(pattern(&rest[1..])?),
             _ => {
                 let resource = clip(resource, 200);
-                let why = format!("the Resource {resource} does not lie within {ARN}{bucket}");
+                let why = format!("the Resource {resource} is outside {ARN}{bucket}");
                 return Err(Refusal::Malformed(why));
             }
         }
@@ -212,7 +215,7 @@ fn prefixes(condition: &Value) -> Parsed<Vec<Pattern>> {
         all.iter().next().map(|(name, value)| (name.as_str(), value))
     }
     let exact = |text: &str| match text.contains("${") {
-        true => Err(unsupported("the variable of", text)),
+        true => Err(unsupported("the variable in", text)),
         false => Ok(Pattern { text: text.to_owned(), is_prefix: false }),
     };
     match only(condition).and_then(|(operator, keys)| Some((operator, only(keys)?))) {

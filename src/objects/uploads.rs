@@ -231,7 +231,12 @@ impl Bucket {
             match self.abort(key, id).await {
                 Ok(()) | Err(Error::NoSuchUpload) => {}
                 Err(error) => {
-                    tracing::warn!(id, %error, "the parts of a completed upload stay until they expire")
+                    tracing::warn!(
+                        id,
+                        %error,
+                        "cannot remove the parts of a completed upload; they remain until they \
+                         expire"
+                    )
                 }
             }
             Ok(stored)

@@ -232,7 +232,7 @@ impl Bucket {
 impl Writer {
     pub(super) fn file(&self) -> Result<&OwnedFile> {
         self.file.as_ref().ok_or(Error::BadKey(
-            "a key that ends with a slash is a directory, so its object has no bytes",
+            "a key that ends with a slash is a directory, so the object must be empty",
         ))
     }
 

@@ -70,7 +70,7 @@ pub fn publish<H: Host>(
     match mount_at(host, volume, target)? {
         Some(old) if old.is_read_only != is_read_only => {
             let access = if old.is_read_only { "read-only" } else { "writable" };
-            let text = format!("the volume is published {access} there");
+            let text = format!("the volume is already published {access} at that path");
             return Err(H::refuse(Refusal::Occupied(text)));
         }
         Some(old) if old.device == staged.device => return Ok(()),
@@ -136,7 +136,8 @@ impl<H: Host> Staging<'_, H> {
             self.unstage().await?;
         }
         Err(H::refuse(Refusal::InUse(format!(
-            "volume {} is ReadWriteOnce, and another node has taken it: end its pods there, wait for a dead node's session to end, or use ReadWriteMany",
+            "volume {} is ReadWriteOnce and in use on another node: stop its pods there, wait for \
+             the session to expire if that node is dead, or use ReadWriteMany",
             self.volume
         ))))
     }
@@ -150,7 +151,9 @@ impl<H: Host> Staging<'_, H> {
         if self.pods_of(&staged)?.iter().all(|pod| pod.is_read_only) {
             return Ok(());
         }
-        Err(H::refuse(Refusal::Occupied("the volume is staged for pods that write".to_owned())))
+        Err(H::refuse(Refusal::Occupied(
+            "the volume is already staged read-write for other pods".to_owned(),
+        )))
     }
 
     /// Whether no other node has the volume. This node has mounted it already, so of two that ask
@@ -190,7 +193,8 @@ impl<H: Host> Staging<'_, H> {
         host.start(&Record { export, dir, options, asked: Some(wanted.shared), claim }).await?;
         self.mounted()?.ok_or_else(|| {
             H::refuse(Refusal::Broken(format!(
-                "{}: the driver does not see the new mount: both its pods need mountPropagation Bidirectional",
+                "{}: the driver cannot see the new mount: both driver pods need mountPropagation \
+                 Bidirectional",
                 self.path
             )))
         })
@@ -210,7 +214,7 @@ impl<H: Host> Staging<'_, H> {
         let export = self.export();
         if let Some(own) = self.mounted()? {
             if let Some(pod) = self.pods_of(&own)?.first() {
-                let text = format!("a pod still has the volume at {}", pod.point.display());
+                let text = format!("a pod still has the volume mounted at {}", pod.point.display());
                 return Err(H::refuse(Refusal::InUse(text)));
             }
             match self.host.is_dead(&own.point) {

@@ -23,7 +23,7 @@ impl Options {
         let is_refused = |it: &&String| REFUSED.contains(&it.split('=').next().unwrap_or(it));
         if let Some(own) = shared.iter().find(is_refused) {
             return Err(Refusal::Invalid(format!(
-                "the mount option {own} is not for claims: remove it"
+                "the mount option {own} is not allowed for Kubernetes volumes: remove it"
             )));
         }
         Ok(Options { read_only: access.last().is_some_and(|it| it == "ro"), shared })
@@ -56,8 +56,9 @@ impl Options {
             return Ok(());
         }
         Err(Refusal::Occupied(format!(
-            "pods on this node have the volume with the options {:?}: give all its \
-             PersistentVolumes the same mountOptions except for ro, and use subPath for subdir",
+            "pods on this node already mount the volume with the options {:?}: give all its \
+             PersistentVolumes the same mountOptions except for ro, and use subPath instead of \
+             subdir",
             staged.join(",")
         )))
     }

@@ -31,23 +31,25 @@ const PAST_TTL: Duration = Duration::from_millis(1_200);
 /// The arguments of `mooseng bench`.
 #[derive(Args)]
 pub struct BenchArgs {
-    /// The directory to measure
+    /// Directory to benchmark
     dir: PathBuf,
-    /// Another directory to compare with; all are measured in turns. Can be given several times
+    /// Another directory to compare with; the directories are benchmarked in turn. Can be repeated
     #[arg(long, value_name = "DIR2")]
     against: Vec<PathBuf>,
-    /// The same directory through another mount: measures what two mounts get that share files.
-    /// Give it once for DIR, and then once for each --against
+    /// Path of the same directory on a second mount, to benchmark two mounts that share files.
+    /// Specify it once for DIR, then once for each --against
     #[arg(long, value_name = "DIR2")]
     second: Vec<PathBuf>,
-    /// Workloads to run, separated by commas; those from `exchanges` on need --second. Without this
-    /// flag all of those run if --second is given, and otherwise all before them
+    /// Comma-separated workloads to run. The two-mount workloads (`exchanges` and those listed
+    /// after it) require --second. By default, all two-mount workloads run if --second is given,
+    /// and all single-mount workloads otherwise
     #[arg(long, value_delimiter = ',', value_name = "WORKLOAD")]
     only: Vec<Workload>,
-    /// Number of rounds; the report shows their medians
+    /// Number of rounds; the report shows the median of each measurement
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Small sizes and at most three rounds, to see that everything works; the speeds mean little
+    /// Run a smoke test with small sizes and at most three rounds; the results say little about
+    /// performance
     #[arg(long)]
     quick: bool,
     /// Size of the large file in MiB
@@ -56,16 +58,18 @@ pub struct BenchArgs {
     /// Number of small files
     #[arg(long, default_value_t = 5000)]
     files: usize,
-    /// Number of random reads and writes, and of hand-overs, appends and increments
+    /// Number of operations in the random read, random write, hand-over, append and increment
+    /// workloads
     #[arg(long, default_value_t = 5000)]
     accesses: usize,
-    /// Number of files in the source tree that tar, grep, rsync and rm work on
+    /// Number of files in the source tree used by the tar, grep, rsync and rm workloads
     #[arg(long, default_value_t = 5400)]
     tree_files: usize,
-    /// Number of exchanges of each kind, in which one mount changes a file and the second one looks
+    /// Number of exchanges of each type; in an exchange, one mount changes a file and the other
+    /// checks for the change
     #[arg(long, default_value_t = 1000)]
     exchanges: usize,
-    /// Seconds after which a measurement on two mounts ends early, in each round
+    /// Time limit in seconds for each two-mount measurement in each round
     #[arg(long, default_value_t = 10)]
     seconds: u32,
 }
@@ -147,7 +151,7 @@ impl BenchArgs {
     fn workloads(&self) -> Result<Vec<Workload>, Fail> {
         let has_second = !self.second.is_empty();
         if let Some(workload) = self.only.iter().find(|one| one.needs_second() && !has_second) {
-            return Err(Fail::usage(format!("--only {} needs --second", workload.name())));
+            return Err(Fail::usage(format!("--only {} requires --second", workload.name())));
         }
         let is_chosen = |workload: &Workload| match self.only.as_slice() {
             [] => workload.needs_second() == has_second,
@@ -159,7 +163,7 @@ impl BenchArgs {
     /// Prepares the measured directories.
     fn places(&self) -> Result<Vec<Place>, Fail> {
         if !self.second.is_empty() && self.second.len() != 1 + self.against.len() {
-            return Err(Fail::usage("give --second once for DIR, and once for each --against"));
+            return Err(Fail::usage("specify --second once for DIR and once for each --against"));
         }
         let place = |(number, dir): (usize, &PathBuf)| {
             let mut place = Place::new(dir)?;
@@ -206,7 +210,7 @@ pub fn run(json: bool, args: &BenchArgs) -> Result<(), Fail> {
     report.print(json);
     match failures {
         0 => Ok(()),
-        _ => Err(Fail::new("a workload on two mounts has failed; the report says why")),
+        _ => Err(Fail::new("a two-mount workload failed; see the report for the reason")),
     }
 }
 

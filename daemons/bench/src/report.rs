@@ -145,7 +145,8 @@ impl Report {
         let conditions = if self.has_second {
             let seconds = row_time_max.as_secs();
             format!(
-                "two mounts, at most {seconds} s for each value; stale and lost are sums of all rounds"
+                "two mounts, at most {seconds} s per measurement; stale and lost are totals over \
+                 all rounds"
             )
         } else {
             caches::describe().to_owned()

@@ -66,7 +66,7 @@ impl SourceTree {
     pub(super) fn new(files: usize) -> Result<SourceTree, Fail> {
         let (dirs, files) = plan(files);
         let archive = archive(&dirs, &files)
-            .map_err(|e| Fail::new(format!("cannot make an archive in memory: {e}")))?;
+            .map_err(|e| Fail::new(format!("cannot create an archive in memory: {e}")))?;
         let origin = origin(&dirs, &files);
         Ok(SourceTree { dirs, files, archive, origin })
     }

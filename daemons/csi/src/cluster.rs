@@ -84,7 +84,7 @@ impl Claims<'_> {
         // A quotation mark would end the mount's option.
         let path = inside.filter(is_plain).filter(|_| !id.contains('"')).ok_or_else(|| {
             Status::invalid_argument(format!(
-                "volumeHandle {id:?}: name a directory in {}, without `..` and quotation marks",
+                "volumeHandle {id:?}: specify a directory in {}, without `..` or quotation marks",
                 self.top
             ))
         })?;

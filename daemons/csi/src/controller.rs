@@ -32,7 +32,9 @@ impl CapacityRange {
     /// The quota for this size, bytes; 0 for none.
     fn quota(self) -> Result<u64> {
         let bytes = if self.required_bytes == 0 { self.limit_bytes } else { self.required_bytes };
-        let wrong = || Status::invalid_argument("the size is negative, or above its own limit");
+        let wrong = || Status::invalid_argument(
+            "the requested size is negative or exceeds the requested limit",
+        );
         bytes.try_into().ok().filter(|_| self.has(bytes)).ok_or_else(wrong)
     }
 
@@ -43,7 +45,7 @@ impl CapacityRange {
 
 fn vet_capabilities(capabilities: &[VolumeCapability]) -> Result<()> {
     if capabilities.is_empty() {
-        return Err(Status::invalid_argument("the request names no access mode"));
+        return Err(Status::invalid_argument("the request does not specify an access mode"));
     }
     capabilities.iter().try_for_each(|one| one.mount().map(drop))
 }
@@ -82,7 +84,7 @@ async fn wanted(
                 claims.find(&id).await?.as_ref().and_then(viewed).unwrap_or((id, String::new()));
             claims.at(&id)?.as_source(&snapshot)
         }
-        Some(None) => return Err(Status::invalid_argument("the request names no volume")),
+        Some(None) => return Err(Status::invalid_argument("the request does not specify a volume")),
         None => masters::NewVolume::default(),
     };
     let bytes = request.capacity_range.unwrap_or_default().quota()?;
@@ -156,15 +158,15 @@ impl Controller {
             // After a final error Kubernetes does not ask for the removal.
             target.volume(Some(Kind::Remove(masters::EmptyRow {})), 0).await?;
             return Err(Status::failed_precondition(format!(
-                "the clone has stopped, because {why}"
+                "the clone failed: {why}"
             )));
         } else if matches!(stage, VolumeStage::Filling | VolumeStage::Removing) {
             return Err(Status::aborted(format!(
-                "the clone is under way, and has {used_inodes} files so far"
+                "the clone is in progress ({used_inodes} files so far)"
             )));
         } else if !request.capacity_range.unwrap_or_default().has(bytes) {
             return Err(Status::already_exists(format!(
-                "volume {id} exists with a size of {bytes} bytes"
+                "volume {id} already exists with a size of {bytes} bytes"
             )));
         }
         limit(&target, &made, &parameters).await?;
@@ -179,7 +181,7 @@ impl Controller {
         let id = request.volume_id;
         if given(&id, "volume")?.contains('/') {
             return Err(Status::failed_precondition(
-                "the driver removes only volumes that it has made: use `mooseng volume remove`",
+                "the driver deletes only volumes that it created: use `mooseng volume remove`",
             ));
         }
         let claims = self.0.claims().await?;
@@ -190,7 +192,8 @@ impl Controller {
         }
         let in_use = || {
             Status::failed_precondition(format!(
-                "a node has volume {id} mounted: end its pods; `mooseng mounts` names the node"
+                "volume {id} is still mounted on a node: stop its pods; `mooseng mounts` shows the \
+                 node"
             ))
         };
         for name in left_by_nodes(&id, &found, "").ok_or_else(in_use)? {
@@ -199,7 +202,7 @@ impl Controller {
         let removal = Some(Kind::Remove(masters::EmptyRow {}));
         if_found(claims.at(&id)?.volume(removal, WAIT_MS / 10).await)?;
         // Kubernetes forgets the volume of a deleted claim, and `mooseng volume restore` needs it.
-        tracing::info!(claim, volume = id, "the volume of a claim is removed");
+        tracing::info!(claim, volume = id, "deleted the volume of a claim");
         Ok(DeleteVolumeResponse {})
     }
 
@@ -229,7 +232,7 @@ impl Controller {
     async fn list_volumes(&self, request: ListVolumesRequest) -> Result<ListVolumesResponse> {
         let claims = self.0.claims().await?;
         let limit = request.max_entries.unsigned_abs();
-        let unknown = || Status::aborted("no page begins at this token: list from the start");
+        let unknown = || Status::aborted("invalid starting token: list again from the beginning");
         let mut from = TOKEN.decode(request.starting_token).map_err(|_| unknown())?.into();
         let mut entries = Vec::new();
         loop {
@@ -263,7 +266,7 @@ impl Controller {
     ) -> Result<ControllerExpandVolumeResponse> {
         let bytes = request
             .capacity_range
-            .ok_or_else(|| Status::invalid_argument("the request names no size"))?
+            .ok_or_else(|| Status::invalid_argument("the request does not specify a size"))?
             .quota()?;
         let claims = self.0.claims().await?;
         let old = claims.get(&request.volume_id).await?.limit.unwrap_or_default();

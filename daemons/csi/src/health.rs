@@ -44,7 +44,7 @@ impl Node {
         match tokio::time::timeout(ANSWERED_WITHIN, answer).await {
             // ABORTED: an earlier question has no answer yet.
             Ok(answer) if !answer.as_ref().is_err_and(|it| it.code() == Code::Aborted) => answer,
-            _ => Err(Status::unavailable("it waits for the masters")),
+            _ => Err(Status::unavailable("it is waiting for the masters")),
         }
     }
 
@@ -54,12 +54,12 @@ impl Node {
             Ok((usage, now)) => {
                 let lost = now.client.lost_bytes;
                 let text =
-                    format!("the mount has lost {lost} written bytes: its log names the files");
+                    format!("the mount lost {lost} bytes of written data: its log lists the files");
                 (usage, (lost > 0).then_some(text))
             }
             Err(status) => {
                 let text = format!(
-                    "the mount does not answer, see `mooseng health`: {}",
+                    "the mount is not responding (see `mooseng health`): {}",
                     status.message()
                 );
                 // The kubelet ignores an answer without any usage.
@@ -67,7 +67,7 @@ impl Node {
             }
         };
         let abnormal = problem.is_some();
-        let message = problem.unwrap_or("the mount answers".to_owned());
+        let message = problem.unwrap_or("the mount is responding".to_owned());
         let volume_condition = Some(VolumeCondition { abnormal, message });
         NodeGetVolumeStatsResponse { usage, volume_condition }
     }

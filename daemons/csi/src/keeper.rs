@@ -78,10 +78,15 @@ impl Keeper {
             match self.shelf.start(export, Some(greeted)) {
                 Ok(()) => tracing::warn!(
                     export,
-                    "a mount has crashed, and runs again; its open files get EIO"
+                    "a mount crashed and was restarted; files that were open return EIO"
                 ),
                 Err(error) => {
-                    tracing::error!(export, %error, "a mount has crashed, and its pods wait for the next attempt");
+                    tracing::error!(
+                        export,
+                        %error,
+                        "a mount crashed and could not be restarted; its pods wait for the next \
+                         attempt"
+                    );
                     std::thread::sleep(LOOKED_EVERY * 2);
                 }
             }

@@ -77,7 +77,7 @@ const GROUP_OF_FILES: &str = "fsGroupOfFiles";
 /// The arguments of `mooseng csi`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Name of the driver; the drivers for two clusters need two names
+    /// CSI driver name; drivers for different MooseNG clusters need different names
     #[arg(long, global = true, default_value = "csi.mooseng")]
     name: String,
     #[command(subcommand)]
@@ -86,32 +86,40 @@ pub struct Args {
 
 #[derive(clap::Subcommand)]
 enum Part {
-    /// Make, expand, clone and remove volumes and snapshots; needs the --credential of an export
-    /// with --manage
+    /// Run the CSI controller service
+    ///
+    /// The controller creates, expands, clones and deletes volumes, and creates and deletes
+    /// snapshots. It requires --credential with the credential of an export that was created with
+    /// --manage.
     Controller {
-        /// The socket for Kubernetes' sidecars
+        /// Path of the Unix socket that the Kubernetes CSI sidecars connect to
         #[arg(long, value_name = "PATH")]
         socket: PathBuf,
     },
-    /// Give the pods of one node their volumes; needs the same credential
+    /// Run the CSI node service
+    ///
+    /// The node service makes volumes available to the pods on one node. It requires --credential
+    /// with the credential of an export that was created with --manage.
     Node {
-        /// The socket for the kubelet
+        /// Path of the Unix socket that the kubelet connects to
         #[arg(long, value_name = "PATH")]
         socket: PathBuf,
-        /// Name of this node
+        /// Name of this Kubernetes node
         #[arg(long, value_name = "NAME")]
         node: String,
-        /// Keep the caches of mounts with the option cache_size below this directory, which the
-        /// process of the mounts must see too [default: that of the socket]
+        /// Directory for the disk caches of mounts that use the cache_size option; `mooseng csi
+        /// mounts` must also have access to it [default: the socket's directory]
         #[arg(long, value_name = "DIR")]
         cache: Option<PathBuf>,
-        /// Serve the metrics of the node's mounts at this address
+        /// Address on which to serve Prometheus metrics for this node's mounts
         #[arg(long, value_name = "ADDR")]
         metrics: Option<String>,
     },
-    /// Run the mounts of one node, and take over those that run there already
+    /// Run the mount processes of one node
+    ///
+    /// Mounts that are already running on the node are taken over.
     Mounts {
-        /// Make this file when all mounts are taken over
+        /// Create this file once all running mounts have been taken over
         #[arg(long, value_name = "FILE")]
         ready: Option<PathBuf>,
     },
@@ -123,7 +131,7 @@ pub fn run(locator: Locator, Args { name, part }: Args) -> Result<(), Fail> {
         |it: &str| !it.is_empty() && it.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
     if name.len() > 63 || !name.split('.').all(is_label) {
         return Err(Fail::usage(format!(
-            "--name {name:?}: give at most 63 letters, digits, dots and dashes"
+            "--name {name:?}: use at most 63 letters, digits, dots and hyphens"
         )));
     }
     logging::start(&Config::load(locator.config.as_deref())?.log)?;
@@ -131,7 +139,8 @@ pub fn run(locator: Locator, Args { name, part }: Args) -> Result<(), Fail> {
     let cluster = || {
         let missing = || {
             Fail::usage(
-                "the driver needs --credential: `mooseng export create --manage` writes one",
+                "the driver requires --credential: create one with `mooseng export create \
+                 --manage`",
             )
         };
         credentials::load(locator.credential.as_deref().ok_or_else(missing)?)?;
@@ -190,7 +199,9 @@ fn path_of(socket: PathBuf) -> PathBuf {
 }
 
 fn unusable(socket: &Path, error: &std::io::Error) -> Fail {
-    Fail::at(socket, format!("cannot listen: {error}; name a socket in a writable directory"))
+    Fail::at(socket, format!(
+        "cannot listen: {error}; specify a socket path in a writable directory"
+    ))
 }
 
 async fn serve(routes: Routes, path: &Path, mut stop: Stop) -> Result<(), Fail> {
@@ -200,9 +211,12 @@ async fn serve(routes: Routes, path: &Path, mut stop: Stop) -> Result<(), Fail> 
     let incoming = futures_util::stream::poll_fn(move |context| {
         listener.poll_accept(context).map_ok(|it| it.0).map(Some)
     });
-    tracing::info!(socket = %path.display(), "the driver serves");
+    tracing::info!(socket = %path.display(), "CSI driver started");
     tokio::select! {
-        signal = stop.wait() => tracing::info!(signal, "signal received: the driver ends, and all mounts stay"),
+        signal = stop.wait() => tracing::info!(
+            signal,
+            "signal received; stopping the driver and leaving all volumes mounted"
+        ),
         ended = tonic::transport::Server::builder().timeout(CALL_DEADLINE).serve_with_incoming(routes, incoming) => ended.map_err(Fail::new)?,
     }
     let _ = std::fs::remove_file(path);
@@ -210,13 +224,13 @@ async fn serve(routes: Routes, path: &Path, mut stop: Stop) -> Result<(), Fail> 
 }
 
 fn log(call: &str, status: &Status) {
-    tracing::warn!(call, code = ?status.code(), reason = status.message(), "a call has failed");
+    tracing::warn!(call, code = ?status.code(), reason = status.message(), "a CSI request failed");
 }
 
 /// Refuses a request that lacks this field.
 fn given<'a>(value: &'a str, what: &str) -> Result<&'a str> {
     if value.is_empty() {
-        Err(Status::invalid_argument(format!("the request names no {what}")))
+        Err(Status::invalid_argument(format!("the request does not specify a {what}")))
     } else {
         Ok(value)
     }
@@ -244,7 +258,7 @@ impl pb::VolumeCapability {
         match &self.access_type {
             Some(AccessType::Mount(mount)) => Ok(mount),
             Some(AccessType::Block(_)) | None => Err(Status::invalid_argument(
-                "a volume is no block device: use volumeMode Filesystem",
+                "block volumes are not supported: use volumeMode Filesystem",
             )),
         }
     }

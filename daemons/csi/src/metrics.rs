@@ -16,7 +16,7 @@ pub struct Sample {
 
 /// The metrics that the driver adds to those of each mount.
 pub const METRICS: &[Metric<Sample>] = metric_list! {
-    Gauge mount_answers [] "1 if the mount has answered the driver, otherwise 0." |now| one(now.mount.is_some().into());
+    Gauge mount_answers [] "1 if the mount responded to the CSI driver, otherwise 0." |now| one(now.mount.is_some().into());
 };
 
 /// The text with these metrics and with those of each mount.

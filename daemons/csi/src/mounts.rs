@@ -79,7 +79,7 @@ impl Door {
             && answers(&self.before)
             && std::fs::rename(&self.before, &self.path).is_ok()
         {
-            tracing::info!("the pod before this one gets the mounts of the node back");
+            tracing::info!("handing this node's mounts back to the previous pod");
         }
     }
 }
@@ -101,7 +101,7 @@ pub async fn run(shelf: Shelf, mut ready: Option<PathBuf>, mut stop: Stop) -> Re
                 && let Some(file) = ready.take()
             {
                 std::fs::write(&file, "").map_err(|error| Fail::at(&file, error))?;
-                tracing::info!("all mounts of the node run here");
+                tracing::info!("this pod now runs all mounts on the node");
             }
             tokio::time::sleep(LOOKED_EVERY).await;
         }
@@ -111,7 +111,7 @@ pub async fn run(shelf: Shelf, mut ready: Option<PathBuf>, mut stop: Stop) -> Re
     door.give_back();
     tracing::info!(
         mounts = parent.children.lock().len(),
-        "this process ends when its mounts are unstaged or taken over"
+        "this process will exit once its mounts are unstaged or taken over"
     );
     while !parent.children.lock().is_empty() {
         parent.end_forgotten();
@@ -166,7 +166,10 @@ impl Parent {
             });
             is_done &= taken
                 .inspect_err(
-                    |error| tracing::warn!(%error, "a mount stays with its old process for now"),
+                    |error| tracing::warn!(
+                        %error,
+                        "cannot take over a mount yet; its old process keeps serving it"
+                    ),
                 )
                 .is_ok();
         }
@@ -180,7 +183,7 @@ impl Parent {
             Entry::Occupied(_) => false,
         };
         if !is_new {
-            return writeln!(stream, "another process of this volume still runs");
+            return writeln!(stream, "another mount process for this volume is still running");
         }
         let last_line = self
             .run_child(export, flag, &stream)
@@ -228,7 +231,7 @@ impl Parent {
             log.inspect(|line| drop(io::stderr().write_all(&[line, &b"\n"[..]].concat()))).last();
         let status = child.wait()?;
         if !status.success() {
-            tracing::warn!(dir = %record.dir.display(), %status, "the process of a mount has failed");
+            tracing::warn!(dir = %record.dir.display(), %status, "a mount process failed");
         }
         Ok(last.map_or(status.to_string(), |line| String::from_utf8_lossy(&line).into_owned()))
     }

@@ -59,7 +59,7 @@ pub fn identity(socket: &Path) -> io::Result<String> {
 
 /// The mount options of a PersistentVolume, one by one.
 fn options_of(capability: Option<&VolumeCapability>) -> Result<Vec<String>> {
-    let missing = || Status::invalid_argument("the request names no access mode");
+    let missing = || Status::invalid_argument("the request does not specify an access mode");
     let flags = &capability.ok_or_else(missing)?.mount()?.mount_flags;
     let options = Vec::from_iter(flags.iter().flat_map(|it| split_options(it)));
     mooseng_mount::check_options(&options)?;
@@ -81,7 +81,7 @@ impl Node {
         };
         let stuck = |_| {
             Status::aborted(format!(
-                "{key}: an earlier call still waits for the masters or the mount"
+                "{key}: an earlier request is still waiting for the masters or the mount"
             ))
         };
         tokio::time::timeout(Duration::from_secs(5), turn).await.map_err(stuck)?;
@@ -211,7 +211,9 @@ impl Node {
             || staged.is_read_only;
         let group = &capability.mount()?.volume_mount_group;
         if !group.is_empty() && !is_read_only {
-            let wrong = |_| Status::invalid_argument(format!("the group {group:?} is no number"));
+            let wrong = |_| Status::invalid_argument(format!(
+                "the group {group:?} is not a numeric ID"
+            ));
             group::open_to(&staged.point, group.parse().map_err(wrong)?, says(GROUP_OF_FILES))
                 .map_err(failed(&staged.point))?;
         }

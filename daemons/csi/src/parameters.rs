@@ -43,7 +43,7 @@ impl Parameters {
         for (name, value) in all {
             parsed.take(name, value).map_err(|remedy| {
                 Status::invalid_argument(format!(
-                    "the StorageClass has the parameter {name}: {value:?}; {remedy}"
+                    "invalid StorageClass parameter {name}: {value:?}; {remedy}"
                 ))
             })?;
         }
@@ -58,34 +58,35 @@ impl Parameters {
             "none" | "unlimited" => Ok(0),
             _ => read(value.trim_end_matches("/s")).filter(|it| *it < 1 << 63).ok_or(remedy),
         };
-        let size = || limit(units::bytes, "give a size such as \"16Ki\" or \"100Mi\", or none");
+        let size = || limit(units::bytes, "specify a size such as \"16Ki\" or \"100Mi\", or none");
         match name {
             "class" => value.clone_into(&mut volume.class),
             "owner" => {
                 volume.owner =
-                    Some(units::owner(value).map_err(|_| "give UID:GID, such as \"1000:1000\"")?)
+                    Some(units::owner(value).map_err(|_| "specify UID:GID, such as \"1000:1000\"")?)
             }
             "mode" => {
                 let mode = u32::from_str_radix(value.trim_start_matches("0o"), 8).ok();
                 let mode = mode.filter(|it| *it <= 0o7777);
-                volume.mode = Some(mode.ok_or("give an octal mode such as \"0770\"")?);
+                volume.mode = Some(mode.ok_or("specify an octal mode such as \"0770\"")?);
             }
             "history" => volume.set_history(match &word[..] {
                 // YAML reads a bare `off` as false.
                 "off" | "false" => History::Off,
                 "removals" => History::Removals,
                 "all" => History::All,
-                _ => return Err("give off, removals or all"),
+                _ => return Err("specify off, removals or all"),
             }),
             "bytesPerInode" => *bytes_per_inode = size()?,
             "callsPerSecond" => {
-                rates.calls = Some(limit(units::count, "give a number such as \"5k\", or none")?)
+                rates.calls = Some(limit(units::count, "specify a number such as \"5k\", or none")?)
             }
             "readPerSecond" => rates.read_bytes = Some(size()?),
             "writePerSecond" => rates.written_bytes = Some(size()?),
             _ => {
                 return Err(
-                    "there are class, history, mode, owner, bytesPerInode, callsPerSecond, readPerSecond and writePerSecond",
+                    "the valid parameters are class, history, mode, owner, bytesPerInode, \
+                     callsPerSecond, readPerSecond and writePerSecond",
                 );
             }
         }

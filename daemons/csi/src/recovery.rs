@@ -36,7 +36,8 @@ impl Node {
             if own.is_some_and(|own| own.0 == cluster && own.1 < epoch) {
                 tracing::warn!(
                     claim = record.claim,
-                    "a mount has not followed the recovered masters, and ends: restart its pods"
+                    "stopping a mount that did not reconnect to the recovered masters: restart its \
+                     pods"
                 );
                 // `csi mounts` kills a process without a record. The kubelet's calls then find a
                 // dead mount.

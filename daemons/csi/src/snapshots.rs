@@ -51,7 +51,7 @@ impl Controller {
             having(&claims, &name).await?.iter().find(|it| number(it) != number(&known))
         {
             return Err(Status::already_exists(format!(
-                "volume {} has the snapshot {name}",
+                "volume {} already has a snapshot named {name}",
                 claims.id_of(other)
             )));
         }
@@ -59,7 +59,7 @@ impl Controller {
         // With one nonce for all calls, a repeated one finds its snapshot.
         let new = Kind::Take(SnapshotRow { name: name.into(), nonce: 1, ..Default::default() });
         let taken = claims.at(volume)?.change_snapshot(new).await?;
-        let taken = taken.ok_or_else(|| Status::aborted("the snapshot was deleted meanwhile"))?;
+        let taken = taken.ok_or_else(|| Status::aborted("the snapshot was deleted concurrently"))?;
         Ok(CreateSnapshotResponse { snapshot: Some(shown(volume, &taken)) })
     }
 
@@ -90,7 +90,9 @@ impl Controller {
             request;
         let from = if starting_token.is_empty() { Ok(0) } else { starting_token.parse() };
         let from: u64 =
-            from.map_err(|_| Status::aborted("no page begins at this token: list from the start"))?;
+            from.map_err(|_| Status::aborted(
+                "invalid starting token: list again from the beginning",
+            ))?;
         let claims = self.0.claims().await?;
         let (of, name) = snapshot_id.rsplit_once(SNAPSHOTS).unwrap_or((&source_volume_id, ""));
         let volumes = match of {

@@ -88,7 +88,7 @@ impl Shelf {
     /// process has `crashed`.
     pub fn start(&self, export: &str, crashed: Option<&Greeted>) -> io::Result<()> {
         let absent = |e| {
-            io::Error::other(format!("the pod with the mounts of this node does not answer: {e}"))
+            io::Error::other(format!("the pod that runs this node's mounts is not responding: {e}"))
         };
         let stream = UnixStream::connect(self.socket()).map_err(absent)?;
         stream.set_read_timeout(Some(MOUNTED_WITHIN))?;

@@ -49,7 +49,7 @@ fn asked(headers: &HeaderMap, policy: Option<AccessControlPolicy>) -> S3Result<O
         match (permission.as_ref().map(Permission::as_str), uri.as_deref()) {
             (Some(Permission::FULL_CONTROL), None) if id.is_some() && id == owner => {}
             (Some(Permission::READ), Some(EVERYONE)) => acl = Acl::PublicRead,
-            _ => return Err(lacking("grants for single users or other groups")),
+            _ => return Err(lacking("grants to individual users or other groups")),
         }
     }
     Ok(Some(acl))

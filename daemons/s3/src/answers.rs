@@ -17,11 +17,15 @@ use std::fmt::Write;
 pub const REGION: &str = "us-east-1";
 /// For the errors to which s3s gives only a code.
 const MESSAGES: [(&str, &str); 3] = [
-    ("InvalidBucketName", "a bucket has 3 to 63 small letters, digits, dots and dashes"),
-    ("KeyTooLongError", "a key has at most 1024 bytes"),
+    (
+        "InvalidBucketName",
+        "a bucket name must consist of 3 to 63 lowercase letters, digits, dots and hyphens",
+    ),
+    ("KeyTooLongError", "an object key must not exceed 1024 bytes"),
     (
         "SignatureDoesNotMatch",
-        "the secret is wrong, the request has another Content-Type than was signed, or a proxy has changed the host or the path",
+        "the secret key is wrong, the request's Content-Type differs from the signed one, or a \
+         proxy changed the host or the path",
     ),
 ];
 
@@ -67,7 +71,8 @@ fn failure(errno: Errno) -> S3Error {
         Errno::EACCES | Errno::EPERM => custom(
             403,
             "AccessDenied",
-            "the owner or mode of a file or directory denies this to the user of the key's export, or the export was changed or removed",
+            "the owner or mode of a file or directory denies access to the user of this access \
+             key's export, or the export was changed or removed",
         ),
         Errno::EROFS => {
             custom(403, "AccessDenied", "snapshots and read-only exports cannot be changed")
@@ -75,7 +80,7 @@ fn failure(errno: Errno) -> S3Error {
         Errno::EDQUOT => custom(
             403,
             "QuotaExceeded",
-            "the quota of the volume, or of the key's user or group, is used up",
+            "the quota of the volume, or of the access key's user or group, is exceeded",
         ),
         Errno::ENOSPC => {
             custom(507, "InsufficientStorage", "the cluster is full: see `mooseng status`")
@@ -83,18 +88,23 @@ fn failure(errno: Errno) -> S3Error {
         Errno::EMLINK => custom(
             400,
             "InvalidArgument",
-            "a directory has at most 64,998 directories until all masters run version 0.5.0",
+            "a directory can have at most 64,998 subdirectories until all masters run version \
+             0.5.0",
         ),
         Errno::EOPNOTSUPP => {
-            custom(501, "NotImplemented", "some masters are too old for this: upgrade all of them")
+            custom(
+                501,
+                "NotImplemented",
+                "some masters are too old for this operation: upgrade all of them",
+            )
         }
         Errno::EBUSY => custom(
             409,
             "OperationAborted",
-            "the directory is a volume, which `mooseng volume remove` removes",
+            "the directory is a volume: remove it with `mooseng volume remove`",
         ),
         Errno::EFBIG | Errno::E2BIG => custom(400, "EntityTooLarge", errno),
-        _ => custom(503, "ServiceUnavailable", format!("the cluster has failed: {errno}")),
+        _ => custom(503, "ServiceUnavailable", format!("the cluster returned an error: {errno}")),
     }
 }
 
@@ -169,7 +179,7 @@ pub fn polish(response: &mut HttpResponse, operation: &str, path: &str) {
         let mut xml = String::from_utf8(xml.into()).unwrap_or_default();
         // A tenant at its limit must not fill the log that all tenants share.
         if status >= 500 && status != 501 && !xml.contains("<Code>SlowDown<") {
-            tracing::warn!(id, operation, path, answer = xml, "a request has failed");
+            tracing::warn!(id, operation, path, answer = xml, "an S3 request failed");
         }
         if status >= 400 {
             let is_mute =

@@ -63,7 +63,7 @@ fn with_exports<T>(
 fn failure(credential: &Path, error: Error) -> Fail {
     match error {
         Error::Failed(Errno::EOPNOTSUPP) => {
-            Fail::new("some masters are too old for this: upgrade all of them")
+            Fail::new("some masters are too old for this command: upgrade all of them")
         }
         error => Fail::at(credential, error),
     }
@@ -84,8 +84,9 @@ pub(super) async fn admit_exports(stores: &[Store], credentials: &[PathBuf]) -> 
         format!("\n  {bucket}: {one} and {other}")
     });
     Err(Fail::new(format!(
-        "two volumes have published buckets of the same name, and a gateway can serve only one of them:{}\n\
-         Keep them on separate gateways, or make one of the buckets private and run `mooseng s3 release CREDENTIAL BUCKET`",
+        "two volumes have public buckets with the same name, and a gateway can serve only one of \
+         them:{}\nKeep them on separate gateways, or make one of the buckets private and run \
+         `mooseng s3 release CREDENTIAL BUCKET`",
         String::from_iter(lines)
     )))
 }
@@ -127,7 +128,7 @@ pub fn buckets(
 /// Gives up the public URLs of a bucket's name. Fails if the export's volume does not own them.
 pub fn release(config_file: Option<&Path>, credential: &Path, bucket: &str) -> Result<(), Fail> {
     if !mooseng_objects::is_bucket_name(bucket) {
-        return Err(Fail::usage(format!("{bucket:?}: name a bucket, such as photos")));
+        return Err(Fail::usage(format!("{bucket:?}: specify a bucket name, such as photos")));
     }
     let release = async |stores: &[Store]| {
         stores[0].release_urls(bucket).await.map_err(|error| failure(credential, error))
@@ -137,7 +138,8 @@ pub fn release(config_file: Option<&Path>, credential: &Path, bucket: &str) -> R
         false => Err(Fail::at(
             credential,
             format!(
-                "its volume does not own the public URLs of {bucket}: name the owner's credential"
+                "its volume does not own the public URLs of {bucket}: specify the owner's \
+                 credential"
             ),
         )),
     }

@@ -146,12 +146,12 @@ impl Exchange {
         } else if len > XML_BYTES_MAX {
             return Err(s3_error!(
                 MaxMessageLengthExceeded,
-                "the body of this request has at most 4 MiB"
+                "the body of this request must not exceed 4 MiB"
             ));
         }
         let room = XML_ROOM
             .try_acquire_many(len as u32)
-            .map_err(|_| s3_error!(SlowDown, "the gateway has too many long requests"))?;
+            .map_err(|_| s3_error!(SlowDown, "the gateway is handling too many large requests"))?;
         let named = if is_summed { headers::checksum(headers)? } else { None };
         let (all, ..) = Receiver::new(self.body(), headers, Some(len), named)?.collect().await?;
         let mut state = self.0.lock();
@@ -201,11 +201,14 @@ pub struct Receiver {
 
 fn hasher(algorithm: &str) -> S3Result<Hasher> {
     Hasher::new(algorithm)
-        .ok_or_else(|| s3_error!(NotImplemented, "the gateway lacks the checksum {algorithm:?}"))
+        .ok_or_else(|| s3_error!(
+            NotImplemented,
+            "the gateway does not support the checksum algorithm {algorithm:?}"
+        ))
 }
 
 fn too_large() -> s3s::S3Error {
-    s3_error!(EntityTooLarge, "one request carries at most 5 GiB: upload the object in parts")
+    s3_error!(EntityTooLarge, "a single request can upload at most 5 GiB: use a multipart upload")
 }
 
 impl Receiver {
@@ -220,7 +223,10 @@ impl Receiver {
                 .decode(text)
                 .ok()
                 .filter(|md5| md5.len() == 16)
-                .ok_or_else(|| s3_error!(InvalidDigest, "Content-MD5 is 16 bytes in base64"))
+                .ok_or_else(|| s3_error!(
+                    InvalidDigest,
+                    "Content-MD5 must be 16 bytes, base64-encoded"
+                ))
         };
         let md5 = (Hasher::md5(), headers.get("content-md5").map(decode).transpose()?);
         let sha256 =
@@ -264,12 +270,12 @@ impl Receiver {
             false => (request.extensions.get::<Exchange>().map(Exchange::body), "content-length"),
         };
         let body = body.ok_or_else(|| {
-            s3_error!(InvalidRequest, "a body in chunks needs a signature in the headers")
+            s3_error!(InvalidRequest, "an aws-chunked body requires a signature in the headers")
         })?;
         let len = text(headers, len)
             .map(str::parse)
             .transpose()
-            .map_err(|_| s3_error!(InvalidArgument, "{len} is no number"))?;
+            .map_err(|_| s3_error!(InvalidArgument, "{len} is not a number"))?;
         if len > Some(PUT_BYTES_MAX) {
             return Err(too_large());
         }
@@ -283,7 +289,7 @@ impl Receiver {
         {
             return Err(s3_error!(
                 InvalidRequest,
-                "headers, trailer and upload do not agree on one kind of checksum"
+                "the headers, trailer and multipart upload must use the same checksum algorithm"
             ));
         }
         let checksum = first.map(hasher).transpose()?.map(|hasher| (hasher, named.clone()));
@@ -307,7 +313,7 @@ impl Receiver {
         } else if self.len.0 > *self.allowed.end() {
             return Err(s3_error!(
                 EntityTooLarge,
-                "the file is longer than the form's policy allows"
+                "the file is larger than the POST policy allows"
             ));
         }
         self.md5.0.update(&bytes);
@@ -320,20 +326,20 @@ impl Receiver {
         if self.len.1.is_some_and(|named| named != self.len.0) {
             return Err(s3_error!(
                 IncompleteBody,
-                "the body does not have the length that the request names"
+                "the body's length does not match the length in the request"
             ));
         }
         if self.len.0 < *self.allowed.start() {
             return Err(s3_error!(
                 EntityTooSmall,
-                "the file is shorter than the form's policy allows"
+                "the file is smaller than the POST policy allows"
             ));
         }
         if self.sha256.is_some_and(|(hasher, named)| hex(&hasher.finish().value) != named) {
             return Err(custom(
                 400,
                 "XAmzContentSHA256Mismatch",
-                "the body is not the one that was signed",
+                "the body does not match the signed SHA-256 hash",
             ));
         }
         let (checksum, named) =

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 const SIGNED_BYTES_MAX: u64 = 1 << 20;
 /// Longest line before a chunk.
 const LINE_BYTES_MAX: usize = 128;
-const MALFORMED: &str = "the body is not in the encoding aws-chunked";
+const MALFORMED: &str = "the body is not valid aws-chunked encoding";
 
 /// What comes next in the body.
 #[derive(Clone, Copy, Default)]
@@ -75,7 +75,7 @@ impl Splitter {
             // s3s bounds the trailers.
             0 => Ok(Next::Kept(u64::MAX)),
             1..=SIGNED_BYTES_MAX => Ok(Next::Kept(size + 2)),
-            _ => Err("a signed chunk has at most 1 MiB"),
+            _ => Err("a signed chunk must not exceed 1 MiB"),
         }
     }
 }

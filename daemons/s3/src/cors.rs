@@ -103,7 +103,7 @@ pub async fn preflight(stores: &[Store], bucket: &str, head: &Parts) -> S3Result
         custom(
             400,
             "BadRequest",
-            "a preflight needs the headers Origin and Access-Control-Request-Method",
+            "a preflight request requires the Origin and Access-Control-Request-Method headers",
         )
     })?;
     let mut response = HttpResponse::default();
@@ -123,7 +123,7 @@ fn vet(rule: &CORSRule) -> S3Result {
     {
         return Err(s3_error!(
             InvalidRequest,
-            "CORS has the methods GET, HEAD, PUT, POST and DELETE, not {method:?}"
+            "a CORS method must be GET, HEAD, PUT, POST or DELETE, not {method:?}"
         ));
     }
     let mut patterns = rule.allowed_origins.iter().chain(rule.allowed_headers.iter().flatten());
@@ -139,7 +139,7 @@ pub async fn put_bucket_cors(
 ) -> Reply<PutBucketCorsOutput> {
     let PutBucketCorsInput { bucket, cors_configuration: cors, .. } = request.input;
     if cors.cors_rules.len() > RULES_MAX {
-        return Err(s3_error!(InvalidRequest, "a bucket has at most 100 CORS rules"));
+        return Err(s3_error!(InvalidRequest, "a bucket can have at most 100 CORS rules"));
     }
     cors.cors_rules.iter().try_for_each(vet)?;
     let setting = BucketSetting { document: to_xml(&cors)?, ..Default::default() };

@@ -50,11 +50,14 @@ pub fn is_form(head: &Parts) -> bool {
 }
 
 fn malformed(why: impl std::fmt::Display) -> S3Error {
-    s3_error!(MalformedPOSTRequest, "the form cannot be read: {why}")
+    s3_error!(MalformedPOSTRequest, "cannot parse the form: {why}")
 }
 
 fn too_long() -> S3Error {
-    s3_error!(MaxPostPreDataLengthExceededError, "the fields before the file have at most 32 KiB")
+    s3_error!(
+        MaxPostPreDataLengthExceededError,
+        "the form fields before the file must not exceed 32 KiB"
+    )
 }
 
 fn denied(why: String) -> S3Error {
@@ -67,7 +70,7 @@ async fn read(kind: &str, body: Body) -> S3Result<(Fields, multer::Field<'static
     let left = room.clone();
     let bounded = body.map(move |piece| match piece {
         Ok(bytes) if left.fetch_sub(bytes.len().cast_signed(), Relaxed) < 0 => {
-            Err("the file does not begin within 32 KiB".into())
+            Err("the file does not start within the first 32 KiB".into())
         }
         other => other,
     });
@@ -88,10 +91,10 @@ async fn read(kind: &str, body: Body) -> S3Result<(Fields, multer::Field<'static
             return Err(too_long());
         }
         if fields.values.insert(name.clone(), value).is_some() {
-            return Err(s3_error!(InvalidArgument, "the form has the field {name:?} twice"));
+            return Err(s3_error!(InvalidArgument, "the form contains the field {name:?} twice"));
         }
     }
-    Err(s3_error!(InvalidArgument, "the form needs a field `file`, after all others"))
+    Err(s3_error!(InvalidArgument, "the form must have a `file` field, after all other fields"))
 }
 
 impl Fields {
@@ -101,7 +104,7 @@ impl Fields {
 
     fn required(&self, name: &str) -> S3Result<&str> {
         self.get(name).ok_or_else(|| {
-            s3_error!(InvalidArgument, "the form needs the field `{name}` before its file")
+            s3_error!(InvalidArgument, "the form must have the field `{name}` before the file")
         })
     }
 
@@ -139,7 +142,7 @@ impl Fields {
             {
                 return Err(s3_error!(
                     InvalidArgument,
-                    "the form needs AWS4-HMAC-SHA256, for the service s3"
+                    "the form must be signed with AWS4-HMAC-SHA256 for the service s3"
                 ));
             }
             let (secret, caller) = gate.signer(id).await?;
@@ -160,7 +163,7 @@ impl Fields {
         };
         constant_time::verify_slices_are_equal(right.as_bytes(), named.as_bytes()).map_err(
             |_| {
-                s3_error!(SignatureDoesNotMatch, "the form's policy is not the one that was signed")
+                s3_error!(SignatureDoesNotMatch, "the POST policy does not match its signature")
             },
         )?;
         Ok(caller)
@@ -253,7 +256,7 @@ impl Fields {
 
 fn policy(fields: &Fields) -> S3Result<PostPolicy> {
     let policy = PostPolicy::from_base64(fields.required("policy")?).map_err(|why| {
-        s3_error!(InvalidPolicyDocument, "the form's policy cannot be read: {why}")
+        s3_error!(InvalidPolicyDocument, "cannot parse the POST policy: {why}")
     })?;
     let until = time::OffsetDateTime::from(policy.expiration.clone());
     if until.unix_timestamp_nanos() <= i128::from(mooseng_core::seam::wall_ns()) {

@@ -97,7 +97,10 @@ impl Front {
         if forms::is_form(&head) {
             exchange.set_operation("PostObject");
             let (bucket, true) = self.bucket(&head) else {
-                return Err(s3_error!(MethodNotAllowed, "a form goes to the URL of its bucket"));
+                return Err(s3_error!(
+                    MethodNotAllowed,
+                    "a POST form must be sent to the bucket's URL"
+                ));
             };
             return forms::post(&self.gate, &bucket, &head, exchange).await;
         }
@@ -116,7 +119,7 @@ impl Front {
             Ok(Ok(_)) => Ok(HttpResponse::default()),
             _ => Err(s3_error!(
                 ServiceUnavailable,
-                "no master serves the gateway: see `mooseng status`"
+                "no master is serving this gateway: see `mooseng status`"
             )),
         }
     }

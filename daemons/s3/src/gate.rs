@@ -105,7 +105,8 @@ impl Gate {
         }
         Err(s3_error!(
             InvalidAccessKeyId,
-            "no export of this gateway has the key: see `mooseng s3 key list`"
+            "the access key does not belong to any export on this gateway: see `mooseng s3 key \
+             list`"
         ))
     }
 
@@ -125,12 +126,15 @@ impl Gate {
 }
 
 pub fn needs_signature() -> S3Error {
-    s3_error!(AccessDenied, "the request needs a signature")
+    s3_error!(AccessDenied, "the request must be signed")
 }
 
 pub async fn in_time<T>(question: impl Future<Output = T>) -> S3Result<T> {
     let answer = tokio::time::timeout(ADMITTED_WITHIN, question).await;
-    answer.map_err(|_| s3_error!(ServiceUnavailable, "no master answers: see `mooseng status`"))
+    answer.map_err(|_| s3_error!(
+        ServiceUnavailable,
+        "no master is responding: see `mooseng status`"
+    ))
 }
 
 impl S3Host for Gate {
@@ -164,7 +168,7 @@ impl S3Access for Gate {
         exchange.set_operation(operation);
         let caller = match signer {
             Some(_) if in_query(uri, "Signature").is_some() && !is_in(BY_OLD_URLS, operation) => {
-                return Err(s3_error!(AccessDenied, "{operation} needs a signature of version 4"));
+                return Err(s3_error!(AccessDenied, "{operation} requires Signature Version 4"));
             }
             Some(id) => self.signer(id).await?.1,
             // A link must not turn a public file into a page.
@@ -247,7 +251,11 @@ impl Caller {
         match error.status_code() {
             Some(StatusCode::FORBIDDEN) if self.rights == Rights::Anonymous => needs_signature(),
             Some(StatusCode::INSUFFICIENT_STORAGE) if self.store.client().lacks_chunkservers() => {
-                custom(503, "ServiceUnavailable", "too few chunkservers run: see `mooseng status`")
+                custom(
+                    503,
+                    "ServiceUnavailable",
+                    "too few chunkservers are running: see `mooseng status`",
+                )
             }
             _ => error,
         }

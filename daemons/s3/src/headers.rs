@@ -114,7 +114,7 @@ pub fn about(headers: &HeaderMap) -> S3Result<About> {
     }
     if about.headers.iter().map(|it| it.name.len() + it.value.len()).sum::<usize>() > KEPT_BYTES_MAX
     {
-        return Err(s3_error!(MetadataTooLarge, "an object has at most 8 KiB of metadata"));
+        return Err(s3_error!(MetadataTooLarge, "object metadata must not exceed 8 KiB"));
     }
     let named = pairs(text(headers, "x-amz-tagging").unwrap_or_default());
     about.tags = tags(
@@ -141,7 +141,8 @@ pub fn tags(named: Vec<Tag>, most: usize) -> S3Result<Vec<Pair>> {
             || all.iter().any(|it| it.name == name)
         {
             let why = format!(
-                "there are at most {most} tags, with different keys of 1 to 128 characters and values of at most 256"
+                "at most {most} tags are allowed, with unique keys of 1 to 128 characters and \
+                 values of at most 256 characters"
             );
             return Err(custom(400, "InvalidTag", why));
         }
@@ -208,7 +209,7 @@ pub fn checksum(headers: &HeaderMap) -> S3Result<Option<Checksum>> {
     });
     match (all.next(), all.next()) {
         (first, None) => Ok(first),
-        _ => Err(s3_error!(InvalidRequest, "a request has at most one checksum")),
+        _ => Err(s3_error!(InvalidRequest, "a request can have only one checksum")),
     }
 }
 

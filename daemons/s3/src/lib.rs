@@ -47,29 +47,31 @@ use tokio::net::TcpListener;
 /// The arguments of `mooseng s3 serve`.
 #[derive(Args, Default)]
 pub struct ServeArgs {
-    /// The credential file of each export to serve
+    /// Credential files of the exports to serve
     #[arg(required = true, value_name = "FILE")]
     pub exports: Vec<PathBuf>,
-    /// Address to listen on, HOST or HOST:PORT; 0.0.0.0 serves other machines too
+    /// Address to listen on, as HOST or HOST:PORT; use 0.0.0.0 to accept connections from other
+    /// machines
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:9426")]
     pub listen: String,
-    /// Serve HTTPS with this chain of certificates in PEM; SIGHUP reads it again
+    /// Serve HTTPS with this certificate chain (PEM); it is reloaded on SIGHUP
     #[arg(long, value_name = "FILE", requires = "key")]
     pub cert: Option<PathBuf>,
-    /// The private key of the certificate, in PEM
+    /// TLS private key for --cert (PEM)
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
-    /// Names of this gateway, so that the host BUCKET.NAME stands for a bucket; localhost always is
-    /// one
+    /// Domain names of this gateway, for virtual-hosted-style requests to BUCKET.NAME; localhost is
+    /// always included
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     pub domain: Vec<String>,
-    /// Remove an unfinished upload that has got no part for this time [default: 7d]
+    /// Remove incomplete multipart uploads that have received no part for this long [default: 7d]
     #[arg(long, value_name = "TIME")]
     pub upload_expiry: Option<String>,
-    /// The length of a day in the lifecycle rules that this gateway stores, to try rules out [default: 1d]
+    /// Length of a "day" in the lifecycle rules stored through this gateway, for testing rules
+    /// [default: 1d]
     #[arg(long, value_name = "TIME")]
     pub lifecycle_day: Option<String>,
-    /// Address for metrics in Prometheus' format; the default port is 9427
+    /// Address on which to serve Prometheus metrics; the default port is 9427
     #[arg(long, value_name = "ADDR")]
     pub metrics: Option<String>,
 }
@@ -96,11 +98,14 @@ pub fn run(config_file: Option<&Path>, args: &ServeArgs) -> Result<(), Fail> {
         let gateway = Gateway::open(args, &config.limits.client_limits()?).await?;
         let mut stop = Stop::catch()?;
         signals::reopen_log_at_hangup(config_file, config.log.clone())?;
-        tracing::info!("the gateway serves {}", gateway.url);
+        tracing::info!("S3 gateway listening on {}", gateway.url);
         signals::notify_ready();
         let stop = async {
             let signal = stop.wait().await;
-            tracing::info!(signal, "signal received: the gateway finishes its requests and ends");
+            tracing::info!(
+                signal,
+                "signal received; finishing the requests in progress, then exiting"
+            );
         };
         gateway.serve(Box::pin(stop)).await;
         Ok(())
@@ -111,7 +116,9 @@ pub fn run(config_file: Option<&Path>, args: &ServeArgs) -> Result<(), Fail> {
 fn time(flag: &str, typed: Option<&str>, default: &str) -> Result<Duration, Fail> {
     let typed = typed.unwrap_or(default);
     units::time_ms(typed).filter(|ms| *ms >= 1000).map(Duration::from_millis).ok_or_else(|| {
-        Fail::usage(format!("{flag} {typed:?}: name a time of at least 1s, such as {default}"))
+        Fail::usage(format!(
+            "{flag} {typed:?}: specify a duration of at least 1s, such as {default}"
+        ))
     })
 }
 
@@ -129,7 +136,9 @@ fn domain(typed: &str) -> Result<String, Fail> {
     match name.is_empty()
         || name.contains(|c: char| !c.is_ascii_alphanumeric() && !"-._".contains(c))
     {
-        true => Err(Fail::usage(format!("--domain {typed:?}: name a host such as s3.example.com"))),
+        true => Err(Fail::usage(format!(
+            "--domain {typed:?}: specify a host name such as s3.example.com"
+        ))),
         false => Ok(name),
     }
 }
@@ -137,7 +146,7 @@ fn domain(typed: &str) -> Result<String, Fail> {
 /// Connects to the export of a credential file. `url` is what `mooseng mounts` shows.
 async fn connect(file: &Path, limits: &Limits, url: &str) -> Result<Store, Fail> {
     if mooseng_process::credentials::load(file)?.1.role() != mooseng_core::pb::NodeRole::Client {
-        let why = "this is no credential of an export; `mooseng export create` writes one";
+        let why = "not an export credential; create one with `mooseng export create`";
         return Err(Fail::at(file, why));
     }
     Store::connect(file, limits, url).await.map_err(Fail::new)

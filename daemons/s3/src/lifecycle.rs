@@ -36,7 +36,10 @@ fn age_s(days: Option<i32>, day: Duration) -> S3Result<u64> {
             Ok((day.saturating_mul(days).saturating_add(day / ROUNDS)).as_secs())
         }
         Some(_) => {
-            Err(s3_error!(InvalidArgument, "the days of a lifecycle rule are a positive number"))
+            Err(s3_error!(
+                InvalidArgument,
+                "the number of days in a lifecycle rule must be positive"
+            ))
         }
     }
 }
@@ -52,7 +55,7 @@ fn filter(rule: &LifecycleRule) -> S3Result<ExpiryRule> {
     if prefixes.next().is_some() || prefix.len() > KEY_BYTES_MAX {
         return Err(s3_error!(
             MalformedXML,
-            "a lifecycle rule has one prefix, of at most 1024 bytes"
+            "a lifecycle rule can have only one prefix, of at most 1024 bytes"
         ));
     }
 
@@ -63,7 +66,7 @@ fn filter(rule: &LifecycleRule) -> S3Result<ExpiryRule> {
     if size_below.is_some_and(|below| below <= size_above.unwrap_or(0)) {
         return Err(s3_error!(
             InvalidArgument,
-            "ObjectSizeLessThan must be above 0, and above ObjectSizeGreaterThan"
+            "ObjectSizeLessThan must be greater than 0 and greater than ObjectSizeGreaterThan"
         ));
     }
 
@@ -75,10 +78,13 @@ fn filter(rule: &LifecycleRule) -> S3Result<ExpiryRule> {
 /// The bound that a filter has directly or within its `And`.
 fn size_bound(direct: Option<i64>, within_and: Option<i64>) -> S3Result<Option<u64>> {
     if direct.zip(within_and).is_some_and(|(one, other)| one != other) {
-        return Err(s3_error!(MalformedXML, "a lifecycle rule has each bound of size once"));
+        return Err(s3_error!(
+            MalformedXML,
+            "a lifecycle rule can specify each size limit only once"
+        ));
     }
     let bound = direct.or(within_and).map(u64::try_from).transpose();
-    bound.map_err(|_| s3_error!(InvalidArgument, "a bound of size must not be negative"))
+    bound.map_err(|_| s3_error!(InvalidArgument, "a size limit must not be negative"))
 }
 
 /// What a rule means; `None` if it is disabled. Its actions for earlier versions find nothing to do.
@@ -101,13 +107,16 @@ fn meaning(rule: &LifecycleRule, day: Duration) -> S3Result<Option<ExpiryRule>> 
     if meaning.uploads_s > 0 && (has_size || !meaning.tags.is_empty()) {
         return Err(s3_error!(
             InvalidRequest,
-            "a rule with AbortIncompleteMultipartUpload has neither tags nor sizes"
+            "a rule with AbortIncompleteMultipartUpload cannot filter by tags or size"
         ));
     }
     match rule.status.as_str() {
         ExpirationStatus::ENABLED => Ok(Some(meaning)),
         ExpirationStatus::DISABLED => Ok(None),
-        _ => Err(s3_error!(MalformedXML, "the Status of a lifecycle rule is Enabled or Disabled")),
+        _ => Err(s3_error!(
+            MalformedXML,
+            "the Status of a lifecycle rule must be Enabled or Disabled"
+        )),
     }
 }
 
@@ -117,7 +126,10 @@ pub async fn put_bucket_lifecycle_configuration(
 ) -> Reply<PutBucketLifecycleConfigurationOutput> {
     let lifecycle = request.input.lifecycle_configuration.filter(|it| it.rules.len() <= RULES_MAX);
     let mut lifecycle =
-        lifecycle.ok_or_else(|| s3_error!(MalformedXML, "a lifecycle has 1 to 1,000 rules"))?;
+        lifecycle.ok_or_else(|| s3_error!(
+            MalformedXML,
+            "a lifecycle configuration must have 1 to 1,000 rules"
+        ))?;
     let mut ids = BTreeSet::new();
     let mut rules = Vec::new();
     for rule in &mut lifecycle.rules {
@@ -128,7 +140,7 @@ pub async fn put_bucket_lifecycle_configuration(
         if id.len() > 255 || !ids.insert(id.clone()) {
             return Err(s3_error!(
                 InvalidArgument,
-                "each lifecycle rule has an ID of its own, of at most 255 bytes"
+                "each lifecycle rule must have a unique ID of at most 255 bytes"
             ));
         }
         rules.extend(meaning(rule, caller.day)?);
@@ -178,9 +190,13 @@ async fn run_rounds_of(store: &Store, upload_expiry: Duration, pause: Duration) 
         let actor = store.client().agent("expiry of uploads");
         match actor.runs(Box::pin(sweeper.sweep(store, upload_expiry))).await {
             Ok(0) => {}
-            Ok(count) => tracing::info!(count, "abandoned uploads have expired"),
+            Ok(count) => tracing::info!(count, "removed expired multipart uploads"),
             Err(error) => {
-                tracing::warn!(%error, "cannot search an export for what has expired; that stays until the next search")
+                tracing::warn!(
+                    %error,
+                    "cannot scan an export for expired objects and uploads; they remain until the \
+                     next scan"
+                )
             }
         }
 
@@ -217,7 +233,11 @@ async fn record_private_keys(store: &Store, bucket: &str) -> bool {
         Ok(is_searched) => is_searched,
         Err(Error::NoSuchBucket | Error::Failed(Errno::EACCES)) => false,
         Err(error) => {
-            tracing::warn!(bucket, %error, "cannot record the private keys; the next round tries again");
+            tracing::warn!(
+                bucket,
+                %error,
+                "cannot record which objects are private; retrying in the next scan"
+            );
             false
         }
     }
@@ -236,10 +256,14 @@ async fn expire(store: &Store, bucket: &str) {
     match async { store.bucket(bucket, &Rights::Export).await?.expire().await }.await {
         Ok(0) | Err(Error::NoSuchBucket) => {}
         Ok(count) => {
-            tracing::info!(bucket, count, "objects or uploads have expired by lifecycle rules")
+            tracing::info!(bucket, count, "lifecycle rules expired objects or uploads")
         }
         Err(error) => {
-            tracing::warn!(bucket, %error, "some objects cannot expire; they stay until the next search")
+            tracing::warn!(
+                bucket,
+                %error,
+                "cannot remove some expired objects; they remain until the next scan"
+            )
         }
     }
 }

@@ -14,7 +14,10 @@ use s3s::{S3Request, S3Result, s3_error};
 pub fn limit(asked: Option<i32>) -> S3Result<usize> {
     let asked = asked.map_or(Ok(PAGE_KEYS_MAX), usize::try_from);
     Ok(asked
-        .map_err(|_| s3_error!(InvalidArgument, "the length of a page is not negative"))?
+        .map_err(|_| s3_error!(
+            InvalidArgument,
+            "the maximum number of results must not be negative"
+        ))?
         .min(PAGE_KEYS_MAX))
 }
 
@@ -43,7 +46,7 @@ impl Asked {
         encoding: Option<&EncodingType>,
     ) -> S3Result<Asked> {
         if encoding.is_some_and(|it| it.as_str() != EncodingType::URL) {
-            return Err(s3_error!(InvalidArgument, "the only encoding is `url`"));
+            return Err(s3_error!(InvalidArgument, "the only supported encoding type is `url`"));
         }
         let prefix = prefix.unwrap_or_default();
         let delimiter = delimiter.unwrap_or_default();
@@ -130,7 +133,7 @@ pub async fn list_objects_v2(
         Some(token) => TOKEN.decode(token).ok().and_then(|key| String::from_utf8(key).ok()),
     };
     let after = after.ok_or_else(|| {
-        s3_error!(InvalidArgument, "no listing has given this continuation token")
+        s3_error!(InvalidArgument, "the continuation token is invalid")
     })?;
     let found = asked.list(&caller, &input.bucket, &after, input.fetch_owner == Some(true)).await?;
     reply(ListObjectsV2Output {

@@ -37,7 +37,7 @@ impl Counts {
 /// All metrics of a gateway.
 pub const METRICS: &[Metric<Arc<Counts>>] = metric_list! {
     Gauge s3_info [version] "Always 1." |_| vec![by(VERSION, 1)];
-    Histogram s3_request_seconds [operation, status] "Time until the response begins." |now| now.requests();
+    Histogram s3_request_seconds [operation, status] "Time to the start of the response." |now| now.requests();
     Gauge s3_connections [] "Open connections." |now| one(now.connections.load(Relaxed));
-    Counter s3_refused_connections [] "Connections beyond the limit." |now| one(now.refused.load(Relaxed));
+    Counter s3_refused_connections [] "Connections refused because of the connection limit." |now| one(now.refused.load(Relaxed));
 };

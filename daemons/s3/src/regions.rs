@@ -56,7 +56,7 @@ async fn check(gate: &Gate, auth: impl S3Auth, head: &Parts) -> S3Result<HttpRes
 
 /// S3's answer to a wrong region, after which most clients sign again.
 fn wrong_region() -> S3Error {
-    let why = format!("for a body in chunks the region is wrong; expecting '{REGION}'");
+    let why = format!("with an aws-chunked body, the region is wrong; expecting '{REGION}'");
     let mut error = custom(400, "AuthorizationHeaderMalformed", why);
     let mut named = HeaderMap::new();
     headers::set(&mut named, "x-amz-bucket-region", REGION);

@@ -82,12 +82,12 @@ impl Open {
         };
         let Some((listed, content)) = known.iter().find(|it| it.0.trim_end_matches('*') == name)
         else {
-            return Err(format!("<{}> has no element <{name}>", self.name));
+            return Err(format!("<{}> cannot contain the element <{name}>", self.name));
         };
 
         if !listed.ends_with('*') {
             if self.children.contains(listed) {
-                return Err(format!("<{}> has <{name}> twice", self.name));
+                return Err(format!("<{}> contains <{name}> twice", self.name));
             }
             self.children.push(listed);
         }
@@ -98,9 +98,9 @@ impl Open {
         let Open { name, text, .. } = self;
         match self.content {
             Elements(_) if !text.trim().is_empty() => {
-                Err(format!("<{name}> takes only elements, but has text"))
+                Err(format!("<{name}> must contain only elements, not text"))
             }
-            Integer if text.parse::<i64>().is_err() => Err(format!("<{name}> takes an integer")),
+            Integer if text.parse::<i64>().is_err() => Err(format!("<{name}> must be an integer")),
             _ => Ok(()),
         }
     }
@@ -120,12 +120,14 @@ pub fn validate(xml: &[u8], root: Content) -> Result<(), String> {
                     it.is_ok_and(|it| it.key.as_namespace_binding().is_some())
                 };
                 if !open.is_empty() && !start.attributes().all(is_namespace) {
-                    return Err(format!("<{name}> takes no attributes"));
+                    return Err(format!("<{name}> cannot have attributes"));
                 }
 
                 let element = match open.last_mut() {
                     Some(parent) => parent.child(name)?,
-                    None => Open::new(name, root.take().ok_or("the XML has two roots")?),
+                    None => Open::new(name, root.take().ok_or(
+                        "the XML has more than one root element",
+                    )?),
                 };
                 open.push(element);
                 continue;
@@ -135,7 +137,7 @@ pub fn validate(xml: &[u8], root: Content) -> Result<(), String> {
                 continue;
             }
             Event::Eof if open.is_empty() => return Ok(()),
-            Event::Eof => return Err("the XML ends early".to_owned()),
+            Event::Eof => return Err("the XML ends unexpectedly".to_owned()),
             Event::Text(text) => String::from_utf8_lossy(&text).into_owned(),
             Event::CData(_) | Event::GeneralRef(_) => "&".to_owned(),
             _ => continue,
@@ -161,13 +163,13 @@ mod tests {
     fn a_slip_in_a_rule_is_named() {
         assert_eq!(rule("<Filter>\n <Prefix>a&amp;b</Prefix>\n</Filter><ID/>"), Ok(()));
         for (content, why) in [
-            ("<Filter>tmp/</Filter>", "<Filter> takes only elements, but has text"),
-            ("<Filter><And>&lt;</And></Filter>", "<And> takes only elements, but has text"),
-            ("<Filter><prefix/></Filter>", "<Filter> has no element <prefix>"),
-            ("<Prefix><Prefix>a</Prefix></Prefix>", "<Prefix> has no element <Prefix>"),
-            ("<Filter Prefix='tmp/'/>", "<Filter> takes no attributes"),
-            ("<Filter/><Filter/>", "<Rule> has <Filter> twice"),
-            ("<Expiration><Days>1y</Days></Expiration>", "<Days> takes an integer"),
+            ("<Filter>tmp/</Filter>", "<Filter> must contain only elements, not text"),
+            ("<Filter><And>&lt;</And></Filter>", "<And> must contain only elements, not text"),
+            ("<Filter><prefix/></Filter>", "<Filter> cannot contain the element <prefix>"),
+            ("<Prefix><Prefix>a</Prefix></Prefix>", "<Prefix> cannot contain the element <Prefix>"),
+            ("<Filter Prefix='tmp/'/>", "<Filter> cannot have attributes"),
+            ("<Filter/><Filter/>", "<Rule> contains <Filter> twice"),
+            ("<Expiration><Days>1y</Days></Expiration>", "<Days> must be an integer"),
         ] {
             assert_eq!(rule(content), Err(why.to_owned()));
         }

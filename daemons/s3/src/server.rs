@@ -43,14 +43,14 @@ impl Tls {
     pub fn load((cert, key): (&Path, &Path)) -> Result<Tls, Fail> {
         let wrong = |flag, file: &Path, why: &dyn std::fmt::Display| {
             Fail::usage(format!(
-                "{flag} {}: {why}; name a certificate and its key in PEM",
+                "{flag} {}: {why}; specify a certificate and its TLS private key in PEM format",
                 file.display()
             ))
         };
         let chain: Vec<_> = CertificateDer::pem_file_iter(cert)
             .and_then(Iterator::collect)
             .map_err(|why| wrong("--cert", cert, &why))?;
-        chain.first().ok_or_else(|| wrong("--cert", cert, &"the file has no certificate"))?;
+        chain.first().ok_or_else(|| wrong("--cert", cert, &"the file contains no certificate"))?;
         let secret = PrivateKeyDer::from_pem_file(key).map_err(|why| wrong("--key", key, &why))?;
         let builder =
             rustls::ServerConfig::builder_with_provider(mooseng_wire::tls::PROVIDER.clone());
@@ -66,7 +66,9 @@ impl Tls {
     fn reload(&mut self) {
         match Tls::load((&self.1[0], &self.1[1])) {
             Ok(new) => *self = new,
-            Err(why) => tracing::warn!("the gateway keeps its certificate: {why}"),
+            Err(why) => tracing::warn!(
+                "cannot reload the TLS certificate; keeping the current one: {why}"
+            ),
         }
     }
 }

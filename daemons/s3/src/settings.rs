@@ -11,7 +11,7 @@ use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Result};
 
 fn absent(code: &'static str) -> S3Error {
-    custom(404, code, "the bucket has no such setting")
+    custom(404, code, "the bucket has no such configuration")
 }
 
 /// A setting that the bucket must have.

@@ -14,7 +14,7 @@ use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 fn number(asked: i32) -> S3Result<u32> {
     let number = u32::try_from(asked).ok().filter(|number| (1..=PARTS_MAX).contains(number));
-    number.ok_or_else(|| s3_error!(InvalidArgument, "parts have the numbers 1 to 10,000"))
+    number.ok_or_else(|| s3_error!(InvalidArgument, "the part number must be between 1 and 10,000"))
 }
 
 /// The kind of checksum for an upload. The XML of s3s has no fields for the newer algorithms.
@@ -27,7 +27,8 @@ fn kind(algorithm: &ChecksumAlgorithm, asked: Option<&ChecksumType>) -> S3Result
         _ => {
             return Err(s3_error!(
                 NotImplemented,
-                "an upload in parts has a CRC of the full object, or a composite CRC32, CRC32C, SHA1 or SHA256"
+                "a multipart upload must use a full-object CRC, or a composite CRC32, CRC32C, SHA1 \
+                 or SHA256"
             ));
         }
     };
@@ -90,17 +91,17 @@ pub async fn upload_part_copy(
             first..last + 1
         }
         Some(Ok(Range::Int { last: Some(_), .. })) => {
-            return Err(s3_error!(InvalidRange, "the range does not lie within the source"));
+            return Err(s3_error!(InvalidRange, "the range is outside the source object"));
         }
         Some(_) => {
             return Err(s3_error!(
                 InvalidArgument,
-                "the range of a copy has the form bytes=FIRST-LAST"
+                "the copy source range must have the form bytes=FIRST-LAST"
             ));
         }
     };
     if range.end - range.start > PUT_BYTES_MAX {
-        return Err(s3_error!(EntityTooLarge, "a part has at most 5 GiB"));
+        return Err(s3_error!(EntityTooLarge, "a part must not exceed 5 GiB"));
     }
     let stored = upload.copy(number(input.part_number)?, &mut source, range).await.answer()?;
     let e_tag = etag(stored.etag);
@@ -177,7 +178,7 @@ pub async fn complete_multipart_upload(
     let parts = input
         .multipart_upload
         .and_then(|it| it.parts)
-        .ok_or_else(|| s3_error!(MalformedXML, "the request names no part"))?;
+        .ok_or_else(|| s3_error!(MalformedXML, "the request must specify at least one part"))?;
     let completion = Completion {
         parts: parts.into_iter().map(named_part).collect::<S3Result<_>>()?,
         condition: headers::condition(&request.headers, ""),

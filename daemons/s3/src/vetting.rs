@@ -51,7 +51,7 @@ pub fn vet_head(Parts { uri, headers, .. }: &Parts) -> S3Result {
         return Err(custom(
             400,
             "RequestHeaderSectionTooLarge",
-            "the URL and the headers of a request have at most 32 KiB",
+            "the request's URL and headers must not exceed 32 KiB",
         ));
     }
     // The headers that the signature covers. One of version 2 covers all with `x-amz-`.
@@ -83,7 +83,10 @@ pub fn vet_head(Parts { uri, headers, .. }: &Parts) -> S3Result {
         _ => None,
     };
     let signed = signed.ok_or_else(|| {
-        s3_error!(InvalidRequest, "a request needs one signature of version 4 for the service s3")
+        s3_error!(
+            InvalidRequest,
+            "a request must have exactly one Signature Version 4 signature for the service s3"
+        )
     })?;
     // Otherwise the holder of a URL for a PUT could add x-amz-copy-source, and so copy any object.
     let must_be_signed =
@@ -100,7 +103,10 @@ pub fn vet_head(Parts { uri, headers, .. }: &Parts) -> S3Result {
 fn vet_life(seconds: i64) -> S3Result {
     match seconds {
         1..=PRESIGNED_SECONDS_MAX => Ok(()),
-        _ => Err(s3_error!(AccessDenied, "a presigned URL is valid for one second to seven days")),
+        _ => Err(s3_error!(
+            AccessDenied,
+            "a presigned URL must be valid for between one second and seven days"
+        )),
     }
 }
 
@@ -119,7 +125,7 @@ pub fn vet_features(operation: &str, method: &Method, uri: &Uri, headers: &Heade
     {
         return Err(s3_error!(
             NotImplemented,
-            "the gateway does not support the header {name}: leave it out"
+            "the gateway does not support the header {name}: omit it"
         ));
     }
     for (name, value) in query(uri) {
@@ -144,7 +150,8 @@ pub fn vet_version(id: Option<&str>) -> S3Result {
         None | Some("null") => Ok(()),
         Some(_) => Err(s3_error!(
             NoSuchVersion,
-            "the only version of an object is `null`; snapshots have the earlier ones"
+            "the only supported version ID is `null`; earlier versions of an object are in \
+             snapshots"
         )),
     }
 }

@@ -50,7 +50,7 @@ pub async fn source(
     headers: &HeaderMap,
 ) -> S3Result<mooseng_objects::Object> {
     let CopySource::Bucket { bucket, key, version_id } = named else {
-        return Err(s3_error!(NotImplemented, "the source of a copy is BUCKET/KEY"));
+        return Err(s3_error!(NotImplemented, "the copy source must have the form BUCKET/KEY"));
     };
     vet_version(version_id.as_deref())?;
     let mut object = caller.bucket(bucket).await?.get(key).await.answer()?;
@@ -71,7 +71,7 @@ pub async fn copy_object(
     let replaces = |name| match text(asked, name) {
         None | Some("COPY") => Ok(false),
         Some("REPLACE") => Ok(true),
-        Some(_) => Err(s3_error!(InvalidArgument, "{name} is COPY or REPLACE")),
+        Some(_) => Err(s3_error!(InvalidArgument, "{name} must be COPY or REPLACE")),
     };
     let mut about = with_canned(&bucket, &input.key, headers::about(asked)?, asked).await?;
     let algorithm = input.checksum_algorithm.as_ref().map(|it| it.as_str().to_ascii_lowercase());
@@ -80,7 +80,7 @@ pub async fn copy_object(
         if is_itself && algorithm.is_none() {
             return Err(s3_error!(
                 InvalidRequest,
-                "a copy of an object to itself must replace its metadata"
+                "copying an object to itself requires replacing its metadata"
             ));
         }
         about.headers = source.about.headers.clone();
@@ -90,7 +90,10 @@ pub async fn copy_object(
     }
     about.checksum = match algorithm {
         Some(name) if Hasher::new(&name).is_none() => {
-            return Err(s3_error!(NotImplemented, "the gateway lacks the checksum {name:?}"));
+            return Err(s3_error!(
+                NotImplemented,
+                "the gateway does not support the checksum algorithm {name:?}"
+            ));
         }
         Some(name) => Some(source.checksum(&name, 0..source.attr.size).await.answer()?),
         None => source.about.checksum.clone().filter(|it| !it.is_composite),
@@ -130,7 +133,7 @@ pub async fn delete_object(
 async fn delete_one(bucket: &mooseng_objects::Bucket, named: &ObjectIdentifier) -> S3Result {
     vet_version(named.version_id.as_deref().filter(|id| !id.is_empty()))?;
     if named.size.is_some() || named.last_modified_time.is_some() {
-        return Err(s3_error!(NotImplemented, "the only condition of a deletion is the ETag"));
+        return Err(s3_error!(NotImplemented, "a conditional delete supports only the ETag"));
     }
     let if_match = named.e_tag.as_ref().map(|etag| mooseng_core::pb::clip(etag.value(), 128));
     let _step = bucket.pace().await;
@@ -144,7 +147,7 @@ pub async fn delete_objects(
     let bucket = caller.bucket(&request.input.bucket).await?;
     let Delete { objects, quiet } = request.input.delete;
     if objects.len() > DELETED_MAX {
-        return Err(s3_error!(MalformedXML, "one request deletes at most 1,000 keys"));
+        return Err(s3_error!(MalformedXML, "a single request can delete at most 1,000 objects"));
     }
     bucket.head().await.answer()?;
     let mut deleted = Vec::new();

@@ -30,7 +30,8 @@ pub(super) fn find(place: &Place, number: usize, second: &Path) -> Result<PathBu
         return Ok(work);
     }
     Err(Fail::usage(format!(
-        "--second {} must be {} through another mount, but it does not show a new directory of {1} after {} s",
+        "--second {} must be {} on another mount, but a directory created in {1} did not appear \
+         there within {} s",
         second.display(),
         place.name,
         PATIENCE.as_secs()
@@ -115,7 +116,9 @@ fn await_path(path: &Path) -> io::Result<()> {
         return Ok(());
     }
     let seconds = PATIENCE.as_secs();
-    Err(at(path)(io::Error::other(format!("the second mount does not show it after {seconds} s"))))
+    Err(at(path)(io::Error::other(format!(
+        "the change did not appear on the second mount within {seconds} s"
+    ))))
 }
 
 /// Whether the condition becomes true within this time.
