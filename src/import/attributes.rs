@@ -102,7 +102,9 @@ pub fn set(
         system().set_xattr(target, name, wanted.get(name).map(Vec::as_slice)).map_err(|error| {
             let name = String::from_utf8_lossy(name);
             let count = wanted.len();
-            io::Error::other(format!("cannot keep {name}, one of {count} attributes: {error}"))
+            io::Error::other(format!(
+                "cannot preserve the extended attribute {name} (one of {count}): {error}"
+            ))
         })
     };
     names().filter(|name| comes_first(name)).try_for_each(change)?;
@@ -110,9 +112,9 @@ pub fn set(
         system().chown(target, Some(found.uid), Some(found.gid)).map_err(|error| {
             let remedy = match error.kind() {
                 io::ErrorKind::QuotaExceeded => format!("raise the quota of group {}", found.gid),
-                _ => "import as root, through an export with --root".to_owned(),
+                _ => "run the import as root, on an export with --root".to_owned(),
             };
-            io::Error::other(format!("cannot keep its owner: {error}; {remedy}"))
+            io::Error::other(format!("cannot preserve its owner: {error}; {remedy}"))
         })?;
     }
     names().filter(|name| !comes_first(name)).try_for_each(change)?;

@@ -79,7 +79,7 @@ impl Pass<'_> {
         self.rate.wait_for(piece_bytes().min(end - at));
         self.commit_if_due();
         if self.tally.has_stopped() {
-            Err(io::Error::other("the import has stopped"))
+            Err(io::Error::other("the import was stopped"))
         } else {
             file.read(at, piece_bytes().min(end - at) as usize)
         }
@@ -87,7 +87,8 @@ impl Pass<'_> {
 
     fn write(&self, file: &dyn OpenFile, at: u64, bytes: &[u8]) -> io::Result<()> {
         if self.moves() {
-            let why = "the target is nearly full, so the import waits up to 30 minutes at a time for the source to free space";
+            let why = "the target is nearly full; waiting up to 30 minutes at a time for the \
+                source to free space";
             self.room.wait_for(bytes.len() as u64, &self.target.path, || {
                 self.tally.list("note", Path::new(""), why)
             })?;

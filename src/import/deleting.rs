@@ -30,7 +30,8 @@ impl Pass<'_> {
         }
         if is.dev != device || is.is_dir() && is_moved(target)? {
             return Err(io::Error::other(
-                "the source lacks it, but it has a mount point or files of --move, which stay",
+                "missing from the source, but not deleted because it contains a mount point or \
+                 files moved by --move",
             ));
         }
         let mut is_empty = true;
@@ -96,7 +97,9 @@ impl Pass<'_> {
                 let delete = |()| self.delete(&path.join(&name), &target, device);
                 self.vet_source().and_then(delete).map(drop)
             } else {
-                Err(differs("only the target has it; --delete removes it unless it is a conflict"))
+                Err(differs(
+                    "exists only in the target; --delete removes it unless it is a conflict",
+                ))
             };
             done.unwrap_or_else(|error| self.failed(&path.join(&name), error));
         }
@@ -105,7 +108,8 @@ impl Pass<'_> {
 
     fn miss_volume(&self, deleted: &Path) {
         if self.origin.is_volume(deleted) {
-            let text = "its volume is deleted; if it was renamed, the new directory has no quota and no export";
+            let text = "its volume was deleted; if the directory was renamed, the new one has \
+                no quota or export";
             self.tally.list("note", deleted, text);
         }
     }
@@ -113,7 +117,7 @@ impl Pass<'_> {
     fn vet_source(&self) -> io::Result<()> {
         let first = system().open_listing(self.source)?.next();
         first
-            .ok_or_else(|| io::Error::new(ErrorKind::NotConnected, "the source has become empty"))?
+            .ok_or_else(|| io::Error::new(ErrorKind::NotConnected, "the source is now empty"))?
             .map(drop)
     }
 }
@@ -156,8 +160,9 @@ impl Preview {
             return Ok(());
         }
         Err(io::Error::other(format!(
-            "--delete would remove {} of its {} names, and no earlier pass is on record for them: \
-             see whether the source is mounted; --dry-run lists them, and --force removes them",
+            "--delete would remove {} of the target's {} entries, and there is no record that an \
+             earlier pass imported them: check that the source is mounted; --dry-run lists them, \
+             and --force removes them",
             self.unrecorded, self.names
         )))
     }
@@ -191,7 +196,7 @@ impl Counter<'_> {
             if !is.is_dir() {
                 self.conflicts.vet((&dir.source.join(&entry.name), is), None)?;
             }
-            self.tally.list("would delete", &dir.path.join(&entry.name), "the source lacks it");
+            self.tally.list("would delete", &dir.path.join(&entry.name), "missing from the source");
         }
         let is_recorded = self.ledger.get(Key::Copy(is.ino)).is_some();
         let mut preview = self.preview.lock();

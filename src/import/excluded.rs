@@ -21,7 +21,7 @@ impl Rule {
         let (start, rest) = from_top.map_or(("**/", text), |rest| ("", rest));
         let rest = rest.trim_matches('/');
         if rest.is_empty() {
-            return Err("it has no name".to_owned());
+            return Err("the pattern contains no file name".to_owned());
         }
         let pattern = Pattern::new(&format!("{start}{rest}")).map_err(|it| it.msg.to_owned())?;
         Ok(Rule { pattern, only_dirs: text.ends_with('/') })
@@ -33,7 +33,7 @@ impl Excluded {
     pub fn parse(patterns: &[String], source: &Path) -> Result<Excluded, String> {
         let parse = |text: &String| {
             Rule::parse(text, source).map_err(|why| {
-                format!("--exclude {text:?}: {why}; give a pattern such as '*.tmp' or /scratch")
+                format!("--exclude {text:?}: {why}; specify a pattern such as '*.tmp' or /scratch")
             })
         };
         patterns.iter().map(parse).collect::<Result<_, _>>().map(Excluded)

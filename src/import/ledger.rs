@@ -146,7 +146,7 @@ fn write(file: &Database, new: &BTreeMap<Key, Record>) -> Result<Stored, redb::E
 }
 
 fn unwritten(error: impl std::fmt::Display) -> io::Error {
-    io::Error::other(format!("cannot write the import's state: {error}; see --state"))
+    io::Error::other(format!("cannot write the import state: {error}; see --state"))
 }
 
 impl Ledger {

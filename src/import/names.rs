@@ -116,7 +116,7 @@ impl Pass<'_> {
                 Err(_) => self.tally.list(
                     "note",
                     &path,
-                    "it is no longer a hard link of its names in another volume",
+                    "no longer hard-linked to its other paths, which are in a different volume",
                 ),
             }
         }
@@ -233,7 +233,7 @@ impl Pass<'_> {
     /// attributes.
     pub fn compare(&self, (source, entry): (&Path, &Entry), target: &Path) -> io::Result<Stat> {
         let found = &entry.found;
-        let is = present(target)?.ok_or_else(|| differs("the target lacks it"))?;
+        let is = present(target)?.ok_or_else(|| differs("missing from the target"))?;
         let firsts = Vec::from_iter(
             (0..)
                 .take_while(|_| found.nlink > 1 && !found.is_dir())
@@ -244,13 +244,13 @@ impl Pass<'_> {
                 .is_ok_and(|at| system().stat(&at).is_ok_and(|it| it.ino == is.ino))
         };
         Err(differs(if !looks_alike(found, &is) {
-            "the target has another kind, size, mtime, owner or mode"
+            "the target has a different type, size, mtime, owner or mode"
         } else if attributes::xattrs(source, found)? != attributes::xattrs(target, &is)? {
-            "the target has other ACLs or extended attributes"
+            "the target has different ACLs or extended attributes"
         } else if !self.has_content((source, entry), target)? {
-            "the target has another content"
+            "the target has different contents"
         } else if !(firsts.is_empty() || is.nlink == found.nlink || firsts.iter().any(is_first)) {
-            "the target is no hard link of its other names"
+            "the target is not hard-linked to the file's other paths"
         } else {
             return Ok(is);
         }))

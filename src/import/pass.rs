@@ -200,7 +200,7 @@ impl Pass<'_> {
         let target = dir.own.target.path.join(&entry.name);
         match present(&target)? {
             Some(old) if old.dev != system().stat(&self.target.path)?.dev => {
-                Err(io::Error::other("the target has a mount point there"))
+                Err(io::Error::other("the target path is a mount point"))
             }
             Some(old) if old.is_dir() != entry.found.is_dir() => {
                 let may_delete = self.deletes() && !dir.own.is_moved;
@@ -209,10 +209,12 @@ impl Pass<'_> {
                 }
                 Err(differs(match self.deletes() {
                     true => {
-                        "the target has another kind of file there, which must stay: move it away"
+                        "the target has a different type of file at this path, which --delete \
+                         cannot remove: move it out of the way"
                     }
                     false => {
-                        "the target has another kind of file there: move that away, or use --delete"
+                        "the target has a different type of file at this path: move it out of the \
+                         way, or use --delete"
                     }
                 }))
             }
@@ -305,7 +307,7 @@ impl Pass<'_> {
                 _ if found.dev != dir.own.found.dev && found.is_dir() => self.tally.list(
                     "note",
                     &dir.path.join(&entry.name),
-                    "this other filesystem is left out",
+                    "skipped because it is on a different filesystem",
                 ),
                 true if found.is_dir() => singles.push(entry),
                 true => self.tally.passed(found, 0),
@@ -337,7 +339,7 @@ impl Pass<'_> {
             [&dir.path, &dir.source.path, &dir.own.target.path].map(|it| it.join(&entry.name));
         let is_new = match self.of_same_kind(dir, &entry)? {
             Some(_) => false,
-            None if self.verifies() => return Err(differs("the target lacks it")),
+            None if self.verifies() => return Err(differs("missing from the target")),
             None => system().mkdir(&target).map(|()| true).or_else(|it| {
                 if it.kind() == ErrorKind::AlreadyExists { Ok(false) } else { Err(it) }
             })?,

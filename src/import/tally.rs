@@ -83,7 +83,7 @@ impl Tally<'_> {
         use ErrorKind::*;
         if matches!(error.kind(), Interrupted | NotFound | UnexpectedEof) {
             self.counts.lock().changed += 1;
-            return self.list("changed", path, "it has changed or gone meanwhile");
+            return self.list("changed", path, "modified or removed during the import");
         }
         if error.kind() == crate::conflicts::CONFLICT {
             self.counts.lock().conflicts += 1;

@@ -251,11 +251,12 @@ impl Archive {
         };
         if copies.latest.is_none() && has(Unsealed::OtherKey) {
             let text =
-                "the store is encrypted with another key: name the key with which it was sent";
+                "the repository uses a different encryption key: specify the key that its backups \
+                 were created with";
             return Err(Error::Refused(text.to_owned()));
         }
         if copies.latest.is_none() && has(Unsealed::Newer) {
-            let text = "a newer version of MooseNG has written the store: use that version";
+            let text = "the repository was written by a newer version of MooseNG: use that version";
             return Err(Error::Refused(text.to_owned()));
         }
         Ok(copies)

@@ -54,7 +54,7 @@ pub enum Error {
     #[error("cannot {0}")]
     Full(String),
     /// The sender could not read some bytes of a file, so the store never had them.
-    #[error("the sender could not read them")]
+    #[error("the backup job could not read that data")]
     NeverSent,
     /// An object is not as it was written. Only the files that need it are lost.
     #[error("the object {object} {harm}")]
@@ -82,16 +82,16 @@ pub enum Harm {
     #[error("is missing")]
     Missing,
     /// It is shorter than it was.
-    #[error("is cut short")]
+    #[error("is truncated")]
     Short,
     /// Its bytes are not authentic.
     #[error(transparent)]
     Unsealed(#[from] Unsealed),
     /// Its bytes are authentic, but break the format.
-    #[error("breaks the format")]
+    #[error("is malformed")]
     Malformed,
     /// `prune` has dropped the wanted bytes from it.
-    #[error("no longer has the bytes")]
+    #[error("no longer contains the data")]
     Pruned,
     /// The store's medium cannot return its bytes.
     #[error("cannot be read: {0}")]

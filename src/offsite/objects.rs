@@ -174,7 +174,7 @@ pub struct Objects {
 fn failed(what: &str, name: &str, failure: Failure) -> Error {
     match failure {
         Failure::Missing => Harm::Missing.of(name),
-        Failure::Exists => Error::Store(format!("{what} {name}: it exists")),
+        Failure::Exists => Error::Store(format!("{what} {name}: it already exists")),
         Failure::Full(why) => Error::Full(format!("{what} {name}: {why}")),
         Failure::Unreadable(why)
         | Failure::Withheld(why)
@@ -273,7 +273,9 @@ impl Objects {
                 mark!("object exists already");
                 Ok(())
             }
-            Err(Failure::Missing) => Err(Error::Store(format!("write {name}: the store is gone"))),
+            Err(Failure::Missing) => Err(Error::Store(format!(
+                "write {name}: the repository no longer exists"
+            ))),
             Err(why) => Err(failed("write", name, why)),
         }
     }

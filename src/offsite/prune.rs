@@ -50,7 +50,10 @@ pub struct Report {
 }
 
 fn overtaken() -> Error {
-    Error::Refused("another `mooseng prune` has overtaken this one: repeat it".to_owned())
+    Error::Refused(
+        "another `mooseng prune` ran at the same time and superseded this one: run the command \
+         again".to_owned(),
+    )
 }
 
 /// Prunes the store. It may stop at any point: the next call goes on.
@@ -127,7 +130,7 @@ async fn fence_sender(archive: &Archive, options: Options) -> Result<bool, Error
     let slot = Slot { folder: COPIES, number: archive.newest + 1 };
     let fence = pb::Manifest { unfinished: None, inventory: None, ..latest };
     if !ballots::propose(&archive.packs.objects, slot, &fence).await? {
-        let text = "a sender has written to the store meanwhile: repeat the command";
+        let text = "a backup job wrote to the repository in the meantime: run the command again";
         return Err(Error::Refused(text.to_owned()));
     }
     Ok(true)

@@ -52,7 +52,7 @@ pub fn numbered_rest(key: &Bytes) -> Result<(u64, Bytes), Error> {
 
 /// The error for a row that breaks the format.
 pub fn malformed() -> Error {
-    Harm::Malformed.of("with the rows of the copy")
+    Harm::Malformed.of("that holds the backup's metadata")
 }
 
 /// A scan of an inode's rows of these kinds.

@@ -139,7 +139,9 @@ async fn newest_manifest(
 
     let latest = archive.copies().await?.latest;
     if !options.is_full {
-        return Err(Error::Refused(format!("{loss}: put it back, or send all again with --full")));
+        return Err(Error::Refused(format!(
+            "{loss}: restore the object, or send a full backup with --full"
+        )));
     }
     Ok(latest.map(|(_, manifest)| pb::Manifest { unfinished: None, ..manifest }))
 }
@@ -165,12 +167,14 @@ fn manifest_for(
             Ok(pb::Manifest { cluster, source_top: top, volume, unfinished: None, ..other })
         }
         Some(other) => Err(Error::Refused(format!(
-            "the store has the copies of the volume {} of {} cluster: name another directory or prefix, or if this volume replaces that one add --take-over",
+            "the repository holds backups of volume {} in {} cluster: specify a different \
+             directory or prefix, or add --take-over if this volume replaces that one",
             String::from_utf8_lossy(&other.volume),
             if other.cluster == cluster { "this" } else { "another" },
         ))),
         None if !options.is_full && marks.any(|it| it.is_sent && it.place == options.place) => {
-            let text = "the store is empty, although it has had a copy of this volume: mount its disk, or begin anew with --full";
+            let text = "the repository is empty, but it previously held a backup of this volume: \
+                mount its disk, or start over with --full";
             Err(Error::Refused(text.to_owned()))
         }
         None => {
@@ -187,7 +191,9 @@ fn source_top(manifest: &pb::Manifest) -> u64 {
 
 fn rival() -> Error {
     Error::Refused(
-        "another `mooseng send` has written to the store meanwhile, or `mooseng prune` has dropped the unfinished copy: repeat the command, and run only one sender at a time"
+        "another `mooseng send` wrote to the repository in the meantime, or `mooseng prune` \
+         discarded the unfinished backup: run the command again, and run only one backup job at a \
+         time"
             .to_owned(),
     )
 }
@@ -280,13 +286,17 @@ impl Sender<'_> {
         self.writer.drain().await;
         // If not even this fits, `prune` finds the store full by itself.
         let _ = reserve::report_full(&self.archive.packs.objects, self.writer.manifest).await;
-        Error::Full(format!("{why}, or run `mooseng prune`, which also drops the unfinished copy"))
+        Error::Full(format!(
+            "{why}, or run `mooseng prune`, which also discards the unfinished backup"
+        ))
     }
 
     /// Makes the next sender look for damage. Returns the error for the user.
     async fn report_loss(&self, loss: &Error) -> Error {
         match Suspect::report(&self.archive.packs.objects, NO_PACK).await {
-            Ok(()) => Error::Refused(format!("{loss}: repeat the command, which does without it")),
+            Ok(()) => Error::Refused(format!(
+                "{loss}: run the command again; the next run does not need that object"
+            )),
             Err(error) => error,
         }
     }

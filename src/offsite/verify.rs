@@ -37,7 +37,7 @@ pub(crate) async fn next_harmed(
             Visit::Lost(path, loss) => return Ok(Some((path, loss.to_string()))),
             Visit::Other(entry) => {
                 if let Err(loss) = bearable(check_file(&walk.tree, entry.id, damage).await)? {
-                    return Ok(Some((entry.path, format!("it lacks bytes: {loss}"))));
+                    return Ok(Some((entry.path, format!("some data is missing: {loss}"))));
                 }
             }
             Visit::Enter(_) | Visit::Leave(_) => {}

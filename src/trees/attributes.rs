@@ -51,7 +51,7 @@ pub fn drop_s3_settings(xattrs: &mut Xattrs, found: &Stat) -> bool {
 
 fn acl_in(xattrs: &Xattrs, name: &[u8]) -> io::Result<Option<Acl>> {
     let parsed = xattrs.get(name).map_or(Ok(None), |value| Acl::parse(value));
-    parsed.map_err(|_| io::Error::other("its ACL names users that are unknown here"))
+    parsed.map_err(|_| io::Error::other("its ACL refers to users that are unknown on this machine"))
 }
 
 fn access(xattrs: &Xattrs, found: &Stat) -> io::Result<Acl> {

@@ -20,9 +20,12 @@ pub fn tree(source: &Path, target: &Path) -> io::Result<Report> {
         let at = super::paths::moved(at, target, source);
         let to = target.display();
         let rest = match has_stopped {
-            _ if stat(target).is_err() => format!("{to} was not made"),
+            _ if stat(target).is_err() => format!("{to} was not created"),
             true => format!("remove {to} before you try again"),
-            false => format!("{to} has all names but {}", report.errors().count()),
+            false => format!(
+                "{to} is complete except for {} of its entries",
+                report.errors().count()
+            ),
         };
         io::Error::other(format!("cannot clone {}: {error}; {rest}", at.display()))
     });
@@ -40,7 +43,7 @@ fn vet(source: &Path, target: &Path) -> io::Result<Stat> {
     let to = target.display();
     let dir = directory_of(target);
     if present(target).is_ok_and(|it| it.is_some()) {
-        return Err(io::Error::other(format!("{to} exists; name a path that does not")));
+        return Err(io::Error::other(format!("{to} already exists; specify a new path")));
     }
     let device = short(dir)
         .and_then(|dir| system().stat_target(&dir))
@@ -48,12 +51,12 @@ fn vet(source: &Path, target: &Path) -> io::Result<Stat> {
         .dev;
     if device != found.dev || !is_on_mount(dir) {
         return Err(io::Error::other(format!(
-            "{from} and {to} are not on one MooseNG mount; use `cp -a`"
+            "{from} and {to} are not on the same MooseNG mount; use `cp -a`"
         )));
     }
     if system().is_inside(dir, &found).map_err(|error| named(dir, error))? {
         return Err(io::Error::other(format!(
-            "{to} lies inside {from}; name a path outside of it"
+            "{to} is inside {from}; specify a path outside it"
         )));
     }
     Ok(found)

@@ -227,7 +227,8 @@ impl<'a> Copier<'a> {
         if old.take_if(|old| old.is_dir() != found.is_dir()).is_some() {
             if self.job.existing != Existing::Deleted {
                 return Err(io::Error::other(
-                    "it is of another kind now; move it away, or let --delete replace it",
+                    "it is now a different type of file; move it out of the way, or use --delete \
+                     to replace it",
                 ));
             }
             self.delete(&pair.1)?;

@@ -74,7 +74,8 @@ pub(super) fn warning(side: &Path) -> Option<io::Error> {
     let database = side.with_file_name(database_of(side.file_name()?)?);
     (has_changes(side) && !stat(&database).is_ok_and(|it| it.is_dir())).then(|| {
         io::Error::other(format!(
-            "{} is newer than the restored {}, and would damage it: move it away before a program opens the database",
+            "{} is newer than the restored {} and would corrupt it: move it out of the way before \
+             an application opens the database",
             side.display(),
             database.file_name().unwrap_or_default().display()
         ))

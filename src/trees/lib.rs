@@ -180,9 +180,12 @@ impl Report {
             note.path = paths::moved(&note.path, path, typed);
         }
         let (error, rest) = match has_stopped {
-            true => (self.errors().next_back(), "the command can be repeated".to_owned()),
+            true => (self.errors().next_back(), "you can run the command again".to_owned()),
             false => {
-                (self.errors().next(), format!("all names but {} are back", self.errors().count()))
+                (self.errors().next(), format!(
+                    "all but {} of the entries were restored",
+                    self.errors().count()
+                ))
             }
         };
         let failure = error.map(|(at, error)| {

@@ -62,7 +62,7 @@ pub(super) fn need_directory(path: &Path) -> io::Result<()> {
     };
     match directory_of(path).ancestors().take_while(is_gone).last() {
         Some(dir) => Err(io::Error::other(format!(
-            "{} is gone too: undo that directory, or create it",
+            "{} does not exist either: restore that directory with `mooseng undo`, or create it",
             dir.display()
         ))),
         None => Ok(()),
@@ -105,7 +105,7 @@ pub(super) fn dirs_on_mount(path: &Path) -> io::Result<Vec<&Path>> {
         .any(|at| stat(at).is_ok_and(|it| is_past(&it)) && is_on_mount(directory_of(at)))
     {
         return Err(io::Error::other(format!(
-            "{shown} lies in a snapshot: name its path without {SNAPSHOTS_DIR}"
+            "{shown} is inside a snapshot: specify its path without {SNAPSHOTS_DIR}"
         )));
     }
     let dirs: Vec<&Path> = all().filter(is_there).collect();

@@ -33,7 +33,8 @@ pub fn snapshot_at(path: &Path, Wanted { word, time_ns }: Wanted) -> io::Result<
     if word == trash::NAME && named.as_ref().is_some_and(|it| it.nlink == 1) {
         return Err(io::Error::new(
             io::ErrorKind::InvalidInput,
-            "the trash is no snapshot: `mooseng undo` without --to takes names from it",
+            "the trash is not a snapshot: to restore from the trash, run `mooseng undo` without \
+             --to",
         ));
     }
     // A directory that is newer than a snapshot does not list it.
@@ -46,7 +47,7 @@ pub fn snapshot_at(path: &Path, Wanted { word, time_ns }: Wanted) -> io::Result<
     let found = paths::xattr_of(&listing, &format!("{SNAPSHOT_BEFORE}{time_ns}"));
     let name = found.map_err(|_| {
         io::Error::other(format!(
-            "{} has no snapshot {word}, and none up to that time: {}",
+            "{} has no snapshot named {word}, and none taken at or before that time: {}",
             path.display(),
             how_to_list(dir)
         ))
@@ -57,7 +58,7 @@ pub fn snapshot_at(path: &Path, Wanted { word, time_ns }: Wanted) -> io::Result<
 fn how_to_list(dir: &Path) -> String {
     let usual = dir.join(SNAPSHOTS_DIR);
     let other = present(&usual).ok().flatten().and_then(|_| past_of(dir).ok().flatten());
-    format!("`ls {}` shows the snapshots", other.unwrap_or(usual).display())
+    format!("`ls {}` lists the snapshots", other.unwrap_or(usual).display())
 }
 
 /// The directory in the snapshot of this name.
@@ -86,13 +87,14 @@ fn then(path: &Path, snapshot: &str) -> io::Result<Entered> {
     let dirs = dirs_on_mount(path)?;
     let shown = path.display();
     let mut why = format!(
-        "has no snapshot {snapshot}, and that is no past time such as 2h, 'yesterday 14:00' or '2026-12-24 10:00 +0100'"
+        "has no snapshot named {snapshot}, nor is that a past time such as 2h, 'yesterday 14:00' \
+         or '2026-12-24 10:00 +0100'"
     );
     for dir in dirs.iter().rev() {
         let Some(top) = top_of(dir, snapshot) else { continue };
         match find(top, path.strip_prefix(dir).unwrap_or(path)) {
             Ok(Some(past)) => return Ok(past),
-            Ok(None) => why = format!("did not exist at snapshot {snapshot}"),
+            Ok(None) => why = format!("did not exist in snapshot {snapshot}"),
             Err(error) => {
                 return Err(io::Error::other(format!("{shown} in snapshot {snapshot}: {error}")));
             }

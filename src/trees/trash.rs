@@ -46,7 +46,9 @@ pub fn list(typed: &Path) -> io::Result<Vec<Listed>> {
     let failed = |error: io::Error| io::Error::other(format!("{}: {error}", typed.display()));
     let mut dir = system().real(typed);
     if !system().stat_target(&dir).map_err(failed)?.is_dir() {
-        return Err(failed(io::Error::other("it is no directory: name the one that had the file")));
+        return Err(failed(io::Error::other(
+            "not a directory: specify the directory that contained the file",
+        )));
     }
     if !paths::is_on_mount(&dir) {
         return Err(failed(io::Error::other("not on a MooseNG mount")));
@@ -122,7 +124,7 @@ fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result
     let last = named.or(around.get(name).cloned().filter(|_| path.file_name().is_some()));
     if is_dir {
         if is_named && last.as_ref().is_some_and(|it| !it.is_dir) {
-            return Err(io::Error::other("it is a directory now; move it away"));
+            return Err(io::Error::other("it is now a directory; move it out of the way"));
         }
         last.iter().filter(|_| is_named).for_each(|last| plan.begins_at(last.time_ns));
         return plan.add_below(path, last.filter(|it| it.is_dir));
@@ -136,7 +138,7 @@ fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result
     let was = stat(&last.entry)?;
     plan.has_found = true;
     if last.is_dir {
-        return Err(io::Error::other("it was a directory and is none now; move it away"));
+        return Err(io::Error::other("it was a directory but no longer is; move it out of the way"));
     }
     let version = short(&last.entry)?;
     let at = short(path)?;
@@ -147,7 +149,8 @@ fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result
         let version = last.shown().display().to_string();
         let date = super::date(last.time_ns.cast_signed());
         return Err(io::Error::other(format!(
-            "it has changed since its last version went into the trash at {date}; to replace it anyway, undo {version}"
+            "it was modified after its last version was moved to the trash at {date}; to replace \
+             it anyway, undo {version}"
         )));
     }
     plan.replaced.push(What::Replaced { present_ns: is.mtime_ns, version_ns: was.mtime_ns });
@@ -169,7 +172,7 @@ pub fn undo(typed: &Path, asked: Asked) -> io::Result<(PathBuf, Report)> {
     paths::need_directory(path)?;
     // The mount may still be storing files that were removed just after their close.
     paths::sync(dir).map_err(|error| {
-        io::Error::other(format!("{}: {error}; the command can be repeated", typed.display()))
+        io::Error::other(format!("{}: {error}; you can run the command again", typed.display()))
     })?;
     let named = origin.as_ref().map(|_| Removed::at(&given)).transpose().map_err(failed)?;
     let top = Place::top(path).map_err(failed)?;
@@ -179,7 +182,8 @@ pub fn undo(typed: &Path, asked: Asked) -> io::Result<(PathBuf, Report)> {
     let mut report = std::mem::take(&mut plan.report);
     if plan.missing.is_empty() && !plan.has_found && report.routine == 0 {
         report.failure = Some(io::Error::other(format!(
-            "the trash has nothing of {} from that time: try --since or --to, and see whether `mooseng history` is off",
+            "the trash has nothing for {} from that time: try --since or --to, and check whether \
+             `mooseng history` is off",
             typed.display()
         )));
     }
@@ -263,7 +267,7 @@ fn restore(plan: &mut Plan, top: &Place, is_dry: bool, report: &mut Report) -> b
             name.file_name().and_then(journals::database_of).map(|it| name.with_file_name(it));
         let rename = || {
             if database.is_some_and(|database| report.errors().any(|(at, _)| at == database)) {
-                return Err(io::Error::other("its database has not come back"));
+                return Err(io::Error::other("its database was not restored"));
             }
             system().rename(&top.locate(new).reach()?, &top.locate(name).reach()?, replaces)
         };

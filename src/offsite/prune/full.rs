@@ -55,14 +55,17 @@ pub async fn make_room_and_record(archive: &Archive, options: Options) -> Result
 
 fn still_full(full: &Error, plan: &Plan, was_last_resort: bool) -> Error {
     let remedy = match was_last_resort {
-        true => "then repeat the command with --drop-damaged",
-        false => "or stop all senders and add --drop-unfinished",
+        true => "then run the command again with --drop-damaged",
+        false => "or stop all backup jobs and add --drop-unfinished",
     };
     let numbers = Vec::from_iter(plan.report.dropped.iter().map(|it| it.number.to_string()));
     let deleted = match numbers.is_empty() {
         true => String::new(),
         false => {
-            format!(". The copies {} are deleted, and look damaged until then", numbers.join(", "))
+            format!(
+                ". Backups {} were deleted, and will appear damaged until then",
+                numbers.join(", ")
+            )
         }
     };
     Error::Refused(format!("{full} (a few KiB are enough), {remedy}{deleted}"))

@@ -21,14 +21,16 @@ pub struct Plan {
 /// The error for a loss that hides what a copy needs.
 fn unknown_needs(loss: &Error) -> Error {
     let remedy = match loss.is_withheld() {
-        true => "make it available, and repeat the command",
-        false => "put the object back, or give the copy up with --drop-damaged",
+        true => "make it available, then run the command again",
+        false => "restore the object, or discard the backup with --drop-damaged",
     };
-    Error::Refused(format!("{loss}, so it is not known what a copy needs: {remedy}"))
+    Error::Refused(format!(
+        "{loss}, so the data that a backup needs cannot be determined: {remedy}"
+    ))
 }
 
 fn needs_sender(loss: &Error, command: &str) -> Error {
-    Error::Refused(format!("{loss}: put the object back, or run `{command}` first"))
+    Error::Refused(format!("{loss}: restore the object, or run `{command}` first"))
 }
 
 /// An object that is only withheld may come back, so its copy is never given up.
@@ -43,7 +45,7 @@ pub async fn plan(archive: &Archive, options: Options) -> Result<Plan, Error> {
         return Err(match copies.losses.last() {
             Some(loss) => needs_sender(loss, "mooseng send --full"),
             None if archive.newest == 0 => {
-                Error::Refused("the store has no copy: check its name".into())
+                Error::Refused("the repository contains no backups: check its path or URL".into())
             }
             None => overtaken(),
         });

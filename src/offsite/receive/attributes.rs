@@ -61,7 +61,10 @@ pub fn give(entry: &Entry, place: &Path) -> io::Result<bool> {
     if refused.is_empty() {
         return Ok(true);
     }
-    let text = format!("the target has no room for {} ({error})", refused.join(", "));
+    let text = format!(
+        "the target has no space for the extended attributes {} ({error})",
+        refused.join(", ")
+    );
     Err(io::Error::new(error.kind(), text))
 }
 

@@ -102,12 +102,12 @@ pub(super) fn check_present(entry: &Entry, place: &Path) -> Result<(), String> {
         error.kind() == io::ErrorKind::PermissionDenied && entry.inode.mode & libc::S_IRUSR == 0
     };
     if awaits_chunkservers(place) {
-        return Err("the target's file cannot be read: its chunkservers are down".to_owned());
+        return Err("the target file cannot be read: its chunkservers are down".to_owned());
     }
     let read = guard!(CACHED_FILE_COUNTS_AS_RESTORED, true).then(|| check_on_mount(place));
     let read = read.flatten().unwrap_or_else(|| read_through(place));
     if let Some(error) = read.err().filter(|error| !is_closed(error)) {
-        return Err(format!("the target's file cannot be read: {error}"));
+        return Err(format!("the target file cannot be read: {error}"));
     }
 
     let is_absent = |name: &&Vec<u8>| {
@@ -115,7 +115,10 @@ pub(super) fn check_present(entry: &Entry, place: &Path) -> Result<(), String> {
     };
     let wanted = super::attributes::wanted_xattrs(entry);
     match wanted.keys().filter(|name| name.starts_with(b"user.")).find(is_absent) {
-        Some(name) => Err(format!("the target's file lacks the attribute {}", name.escape_ascii())),
+        Some(name) => Err(format!(
+            "the target file is missing the attribute {}",
+            name.escape_ascii()
+        )),
         None => Ok(()),
     }
 }

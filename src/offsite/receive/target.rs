@@ -275,7 +275,7 @@ impl<T: FnMut(&Path, &str)> Target<T> {
                 let place = self.dir.join(entry.name());
                 check_present(entry, &place).and_then(|()| self.note_link(entry, &place))
             }
-            _ => Err("the target has another file of this name".to_owned()),
+            _ => Err("the target has a different file with this name".to_owned()),
         };
         match checked {
             Ok(()) => self.counts.present += 1,
@@ -294,7 +294,7 @@ impl<T: FnMut(&Path, &str)> Target<T> {
         let found = (entry.inode.nlink > 1).then(|| system().stat(place).ok()).flatten();
         match found {
             Some(found) if *self.linked.entry(entry.id).or_insert(found.ino) != found.ino => {
-                Err("it is a hard link in the copy, but a separate file in the target".to_owned())
+                Err("it is a hard link in the backup, but a separate file in the target".to_owned())
             }
             _ => Ok(()),
         }
@@ -440,7 +440,7 @@ impl<T: FnMut(&Path, &str)> Target<T> {
                 Some(libc::ERANGE) => "the cluster has too few chunkservers".to_owned(),
                 _ => error.to_string(),
             };
-            self.fail(&entry.path, &format!("it cannot get the storage class {name}: {why}"));
+            self.fail(&entry.path, &format!("cannot set the storage class {name}: {why}"));
         }
     }
 
@@ -511,7 +511,7 @@ impl<T: FnMut(&Path, &str)> Target<T> {
             }
             Fate::Kept => {
                 if let Err(error) = attributes::put_back(dir, place) {
-                    self.fail(&dir.path, &format!("its attributes cannot be set: {error}"));
+                    self.fail(&dir.path, &format!("cannot set its attributes: {error}"));
                 }
             }
             Fate::Untouched => {}
@@ -523,14 +523,14 @@ impl<T: FnMut(&Path, &str)> Target<T> {
     fn name_partial(&mut self, Unnamed { entry, place, loss, .. }: Unnamed) -> OsString {
         let partial = partial_name(entry.name().as_ref());
         let rest = match system().rename(&place, &self.dir.join(&partial), false) {
-            Ok(()) => format!("the rest is in the file with {PARTIAL} behind its name"),
+            Ok(()) => format!("the rest was saved under the same name with the suffix {PARTIAL}"),
             Err(error) => {
                 let _ = system().remove(&place, false);
-                format!("the rest cannot be saved with {PARTIAL} behind its name: {error}")
+                format!("cannot save the rest with the suffix {PARTIAL}: {error}")
             }
         };
         let loss = loss.expect("the file lacks bytes");
-        self.fail(&entry.path, &format!("it lacks bytes: {loss}; {rest}"));
+        self.fail(&entry.path, &format!("some data is missing: {loss}; {rest}"));
         partial
     }
 
@@ -548,7 +548,7 @@ impl<T: FnMut(&Path, &str)> Target<T> {
         self.counts.without_s3_settings += u64::from(attributes::has_s3_settings(entry));
         match attributes::give(entry, place) {
             Ok(is_whole) => self.counts.reduced += u64::from(!is_whole),
-            Err(error) => self.fail(&entry.path, &format!("its attributes cannot be set: {error}")),
+            Err(error) => self.fail(&entry.path, &format!("cannot set its attributes: {error}")),
         }
     }
 
@@ -599,7 +599,9 @@ impl<T: FnMut(&Path, &str)> Target<T> {
         let place = self.dir.below(&self.journal.unfinished_name(entry.id));
         let reopen = || {
             let file = system().open(&place, Purpose::Update)?;
-            let replaced = || io::Error::other("its unfinished file was replaced");
+            let replaced = || io::Error::other(
+                "its temporary file was replaced during the restore",
+            );
             is_own_file(&file.stat()?).then_some(file).ok_or_else(replaced)
         };
 
@@ -685,7 +687,7 @@ impl<T: FnMut(&Path, &str)> Target<T> {
     fn link(&mut self, entry: &Entry, first: &Path) -> io::Result<()> {
         if self.broken.contains(&entry.id) {
             return Err(io::Error::other(format!(
-                "it is a hard link of {}, which has failed",
+                "it is a hard link to {}, which could not be restored",
                 first.display()
             )));
         }

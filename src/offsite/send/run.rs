@@ -100,8 +100,12 @@ impl<'a, 'b> Run<'a, 'b> {
         renumbering.query(&mut query);
         let mut result = client.changes(query).await.map_err(|errno| {
             Error::Refused(match errno {
-                Errno::ESTALE => "the snapshot was deleted while it was sent: repeat the command".to_owned(),
-                _ => format!("the masters do not say what has changed ({errno}): see `mooseng status`, and repeat the command"),
+                Errno::ESTALE => "the snapshot was deleted while it was being sent: run the \
+                    command again".to_owned(),
+                _ => format!(
+                    "cannot get the list of changes from the masters ({errno}): see `mooseng \
+                     status`, then run the command again"
+                ),
             })
         })?;
         renumbering.result(&mut result);
