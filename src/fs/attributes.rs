@@ -59,7 +59,7 @@ impl Filesystem {
         .await
     }
 
-    /// Sets owner and group, as chown(2) does. `None` keeps one.
+    /// Sets the owner and group, as chown(2) does. `None` leaves that value unchanged.
     pub async fn chown(
         &self,
         path: impl AsRef<Path>,
@@ -79,7 +79,8 @@ impl Filesystem {
         .await
     }
 
-    /// Sets the times of access and modification, as utimensat(2) does. `None` keeps one.
+    /// Sets the access and modification times, as utimensat(2) does. `None` leaves that time
+    /// unchanged.
     pub async fn set_times(
         &self,
         path: impl AsRef<Path>,
@@ -120,8 +121,8 @@ impl Filesystem {
         Ok(attr)
     }
 
-    /// The value of an extended attribute, as from getxattr(2); ENODATA if there is none. ACLs have
-    /// Linux's names and form.
+    /// Returns the value of an extended attribute, as getxattr(2) does, or fails with ENODATA if it
+    /// is not set. ACLs use the same attribute names and format as on Linux.
     pub async fn xattr(
         &self,
         path: impl AsRef<Path>,
@@ -136,7 +137,7 @@ impl Filesystem {
         .await
     }
 
-    /// The names of the extended attributes, as from listxattr(2).
+    /// Lists the names of the extended attributes, as listxattr(2) does.
     pub async fn xattr_names(&self, path: impl AsRef<Path>) -> io::Result<Vec<OsString>> {
         let path = path.as_ref();
         let all = self.call("xattr_names", path, || async {

@@ -7,11 +7,11 @@ use mooseng_core::pb::{Attr, FileKind, Grant, Owner};
 use mooseng_core::posix::rights::{SEARCH, UNSEEN_GROUPS, User, WRITE, groups_of};
 use std::sync::Arc;
 
-/// A user with its groups and its umask.
+/// The identity that operations run as: a user, its groups and its umask.
 ///
 /// # Examples
 ///
-/// A server acts for each of its users, with an export that has no `--all-as`:
+/// A server can act on behalf of each of its users, if its export does not use `--all-as`:
 ///
 /// ```no_run
 /// # async fn example(files: mooseng::fs::Filesystem) -> std::io::Result<()> {
@@ -41,12 +41,13 @@ tokio::task_local! {
 }
 
 impl Caller {
-    /// A user with one group, and the umask 0o022.
+    /// Creates a caller with one group and a umask of 0o022.
     pub fn new(uid: u32, gid: u32) -> Caller {
         Caller { uid, groups: vec![gid], umask: 0o022, was_root: uid == 0 }
     }
 
-    /// The effective user and the groups of this process, with the umask 0o022.
+    /// Creates a caller with the effective user and the groups of this process, and a umask of
+    /// 0o022.
     #[cfg(not(feature = "sim"))]
     pub fn current() -> std::io::Result<Caller> {
         use rustix::process::{getegid, geteuid, getgroups};
@@ -54,14 +55,14 @@ impl Caller {
         Ok(Caller::new(geteuid().as_raw(), getegid().as_raw()).groups(groups))
     }
 
-    /// Adds further groups.
+    /// Adds supplementary groups.
     pub fn groups(mut self, groups: impl IntoIterator<Item = u32>) -> Caller {
         self.groups.extend(groups.into_iter().filter(|gid| *gid != UNSEEN_GROUPS));
         self
     }
 
-    /// Sets the permission bits that new files and directories do not get, unless a default ACL
-    /// decides.
+    /// Sets the umask: the permission bits that are cleared on new files and directories, unless a
+    /// default ACL applies.
     pub fn umask(self, umask: u32) -> Caller {
         Caller { umask, ..self }
     }

@@ -6,12 +6,12 @@ use mooseng_core::limits::Limits;
 #[cfg(not(feature = "sim"))]
 use std::{io, path::Path};
 
-/// How [`Filesystem::connect_with`](super::Filesystem) connects. The defaults are those of a mount
+/// Options for [`Filesystem::connect_with`](super::Filesystem). The defaults match those of a mount
 /// on a small machine.
 ///
 /// # Examples
 ///
-/// A worker that has many siblings, and may be killed:
+/// For one of many worker processes, any of which may be killed:
 ///
 /// ```no_run
 /// # async fn example() -> std::io::Result<()> {
@@ -41,25 +41,26 @@ impl Default for ConnectOptions {
 }
 
 impl ConnectOptions {
-    /// The defaults.
+    /// Returns the default options.
     pub fn new() -> ConnectOptions {
         ConnectOptions::default()
     }
 
-    /// Bytes of file data that the client keeps in memory; 128 MiB by default. It reads ahead by at
-    /// most half of them.
+    /// Sets the size of the in-memory data cache in bytes; 128 MiB by default. Read-ahead uses at
+    /// most half of it.
     pub fn cache_bytes(self, cache_bytes: usize) -> ConnectOptions {
         ConnectOptions { cache_bytes, ..self }
     }
 
-    /// Files and directories whose attributes the client keeps; 131,072 by default, and at least 16.
+    /// Sets the number of files and directories whose attributes are cached; 131,072 by default,
+    /// and at least 16.
     pub fn cached_inodes(self, cached_inodes: usize) -> ConnectOptions {
         ConnectOptions { cached_inodes, ..self }
     }
 
-    /// Whether the client takes leases, as it does by default. With them it creates files without
-    /// waiting for the masters. Without them a program that is killed loses no file that it has closed,
-    /// and delays other clients by 2.5 s at most, instead of 10 s.
+    /// Sets whether the client takes leases (on by default). With leases, it creates files without
+    /// waiting for the masters. Without them, a killed process loses none of the files that it
+    /// closed, and delays other clients by at most 2.5 s instead of 10 s.
     pub fn leases(self, leases: bool) -> ConnectOptions {
         ConnectOptions { leases, ..self }
     }
@@ -80,12 +81,13 @@ impl ConnectOptions {
 
 #[cfg(not(feature = "sim"))]
 impl Filesystem {
-    /// Connects with a file that `mooseng export create` has written, as the user of this process.
-    /// Background tasks run on the calling tokio runtime.
+    /// Connects as the user of this process, using a credential file written by `mooseng export
+    /// create`. Background tasks run on the caller's tokio runtime.
     ///
-    /// Fails with `NotFound` or `InvalidData` for the file, with `TimedOut` if no master answers
-    /// within 30 s, and with `PermissionDenied` if the masters refuse the credential. Other users must
-    /// not be able to read the file, unless `MOOSENG_CLUSTER__READABLE_CREDENTIALS` is `true`.
+    /// Fails with `NotFound` if the file is missing, `InvalidData` if it is invalid, `TimedOut` if
+    /// no master responds within 30 s, and `PermissionDenied` if the masters reject the credential.
+    /// The file must not be readable by other users, unless `MOOSENG_CLUSTER__READABLE_CREDENTIALS`
+    /// is `true`.
     ///
     /// # Examples
     ///
@@ -102,7 +104,7 @@ impl Filesystem {
         Filesystem::connect_with(credential, ConnectOptions::new()).await
     }
 
-    /// [`Filesystem::connect`] with options.
+    /// Like [`Filesystem::connect`], but with options.
     pub async fn connect_with(
         credential: impl AsRef<Path>,
         options: ConnectOptions,

@@ -36,14 +36,16 @@ fn if_allowed<T>(outcome: Result<T, Errno>) -> Result<Option<T>, Errno> {
 }
 
 impl Filesystem {
-    /// Opens a new file without a name, which [`Filesystem::publish`] can later put at `path`. A draft that
-    /// is closed or dropped before that leaves nothing behind, also if the program is killed.
+    /// Opens a draft: a new, unnamed file that [`Filesystem::publish`] can later link at `path`. An
+    /// unpublished draft leaves nothing behind when it is closed or dropped, or when the process is
+    /// killed.
     ///
-    /// Fails as [`Filesystem::create`] would, and with EACCES if the caller may not write the directory.
+    /// Fails in the same cases as [`Filesystem::create`], and with EACCES if the caller has no
+    /// write permission on the directory.
     ///
     /// # Examples
     ///
-    /// Readers find the old content or the new one, and never a part:
+    /// Readers see either the old or the new contents, never a partial file:
     ///
     /// ```no_run
     /// # async fn example(files: mooseng::fs::Filesystem) -> std::io::Result<()> {
@@ -77,11 +79,12 @@ impl Filesystem {
         .await
     }
 
-    /// Makes the draft the file at `path` in one step. It stays open. Symbolic links are followed.
+    /// Atomically makes the draft the file at `path`, following symbolic links. The draft stays
+    /// open.
     ///
-    /// The draft takes over the owner, mode, ACL, extended attributes and storage class of the file that
-    /// it replaces. If the caller may not do that, or if the file has hard links, the draft's bytes are
-    /// copied into that file instead, which is not atomic.
+    /// The draft inherits the owner, mode, ACL, extended attributes and storage class of the file
+    /// that it replaces. If the caller is not allowed to set these, or if the file has hard links,
+    /// the draft's data is copied into the existing file instead, which is not atomic.
     pub async fn publish(&self, draft: &mut File, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref();
         let attr = finish(draft).await?;
@@ -102,8 +105,8 @@ impl Filesystem {
         Ok(())
     }
 
-    /// [`Filesystem::publish`] for a name that must be new. Of all clients that try at once, all but one
-    /// get EEXIST.
+    /// Like [`Filesystem::publish`], but `path` must not exist. If several clients try
+    /// concurrently, one succeeds and the others get EEXIST.
     pub async fn publish_new(&self, draft: &mut File, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref();
         let inode = InodeId(finish(draft).await?.inode);

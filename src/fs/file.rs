@@ -26,10 +26,10 @@ enum Done {
 
 /// An open regular file.
 ///
-/// As with `tokio::fs`, a write may go on in the background, and the next call reports its error.
-/// After `flush` or [`File::close`] every client that opens the file finds the bytes;
-/// [`File::sync_all`] makes them durable. A file that is dropped is closed in the background, and
-/// only [`Filesystem::sync_all`](super::Filesystem::sync_all) could report an error of that.
+/// As with `tokio::fs`, a write may continue in the background, in which case the next call reports
+/// its error. After `flush` or [`File::close`], every client that opens the file sees the data;
+/// [`File::sync_all`] makes it durable. A dropped file is closed in the background, and only
+/// [`Filesystem::sync_all`](super::Filesystem::sync_all) can report an error from that close.
 ///
 /// # Examples
 ///
@@ -129,8 +129,9 @@ impl File {
         std::future::poll_fn(|context| self.poll_step(context)).await.map(drop)
     }
 
-    /// Fills the buffer with the bytes from `offset` on, as pread(2) does. Returns their number, which
-    /// is smaller only at the end of the file. The position stays, so tasks can share the file.
+    /// Reads into the buffer from `offset`, as pread(2) does. Returns the number of bytes read,
+    /// which is less than the buffer's length only at the end of the file. The file position does
+    /// not change, so tasks can share the file.
     ///
     /// # Examples
     ///
@@ -147,16 +148,18 @@ impl File {
         self.reader().read_at(buffer, offset).await
     }
 
-    /// Lets other tasks read the file, while its owner uses the methods that need it alone.
+    /// Returns a handle with which other tasks can read the file while its owner calls methods that
+    /// need exclusive access.
     pub fn reader(&self) -> FileReader {
         FileReader { open: self.open.clone(), caller: self.caller.clone() }
     }
 
-    /// Writes all bytes from `offset` on, as pwrite(2) does: a file that appends puts them at its end.
-    /// The position stays, so tasks can share the file. After an error a part may be written.
+    /// Writes all of `bytes` at `offset`, as pwrite(2) does: in append mode, the data goes to the
+    /// end of the file. The file position does not change, so tasks can share the file. After an
+    /// error, some of the data may have been written.
     ///
-    /// If the call is cancelled and its step then fails, only
-    /// [`Filesystem::sync_all`](super::Filesystem::sync_all) reports that.
+    /// If the call is cancelled and the write then fails, only
+    /// [`Filesystem::sync_all`](super::Filesystem::sync_all) reports the error.
     pub async fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         refuse_if(!self.is_writable, Errno::EBADF)?;
         refuse_if(i64::try_from(offset).is_err(), Errno::EINVAL)?;
@@ -192,13 +195,13 @@ impl File {
         ))
     }
 
-    /// Its attributes, as from fstat(2).
+    /// Returns the file's attributes, as fstat(2) does.
     pub async fn metadata(&mut self) -> io::Result<Metadata> {
         self.settle().await?;
         Ok(Metadata(self.open.client().getattr(self.open.inode).await?))
     }
 
-    /// Cuts the file off or extends it with zeros, as ftruncate(2) does.
+    /// Truncates the file or extends it with zeros, as ftruncate(2) does.
     pub async fn set_len(&mut self, size: u64) -> io::Result<()> {
         self.settle().await?;
         refuse_if(!self.is_writable, Errno::EINVAL)?;
@@ -210,7 +213,7 @@ impl File {
         self.settle().await
     }
 
-    /// Makes the file's bytes and its name durable, as fsync(2) does.
+    /// Makes the file's data and its directory entry durable, as fsync(2) does.
     pub async fn sync_all(&mut self) -> io::Result<()> {
         self.settle().await?;
         self.begin_writing(Done::Flushed, |open| async move {
@@ -246,8 +249,8 @@ impl Drop for File {
     }
 }
 
-/// Reads an open [`File`] at any offset. It keeps a dropped file open, and gives EBADF after
-/// [`File::close`].
+/// A handle that reads an open [`File`] at any offset. It keeps a dropped file open, but fails with
+/// EBADF after [`File::close`].
 #[derive(Clone)]
 pub struct FileReader {
     open: Arc<OwnedFile>,
@@ -255,7 +258,7 @@ pub struct FileReader {
 }
 
 impl FileReader {
-    /// As [`File::read_at`].
+    /// See [`File::read_at`].
     pub async fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         refuse_if(i64::try_from(offset).is_err(), Errno::EINVAL)?;
         self.open.connection.changed(self.open.inode).await;

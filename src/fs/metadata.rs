@@ -69,7 +69,7 @@ pub struct Metadata(pub(super) Attr);
 
 #[expect(clippy::len_without_is_empty, reason = "as in std::fs")]
 impl Metadata {
-    /// Its type.
+    /// The file type.
     pub fn file_type(&self) -> FileType {
         type_of(self.0.kind())
     }
@@ -89,58 +89,58 @@ impl Metadata {
         self.file_type() == FileType::Symlink
     }
 
-    /// Its size, bytes.
+    /// The size in bytes.
     pub fn len(&self) -> u64 {
         self.0.size
     }
 
-    /// Its mode, without the bits of the type.
+    /// The mode, without the file type bits.
     pub fn permissions(&self) -> Permissions {
         Permissions::from_mode(self.0.mode)
     }
 
-    /// The number of its inode. No other file ever gets it, except in snapshots.
+    /// The inode number. It is never reused for another file, except in snapshots.
     pub fn ino(&self) -> u64 {
         self.0.inode
     }
 
-    /// The number of its names.
+    /// The number of hard links.
     pub fn nlink(&self) -> u64 {
         self.0.nlink.into()
     }
 
-    /// Its owner.
+    /// The owner's user ID.
     pub fn uid(&self) -> u32 {
         self.0.uid
     }
 
-    /// Its group.
+    /// The group ID.
     pub fn gid(&self) -> u32 {
         self.0.gid
     }
 
-    /// The time of access that it was made with or given. Reads do not change it.
+    /// The access time, as set at creation or explicitly afterwards. Reads do not update it.
     pub fn accessed(&self) -> SystemTime {
         time(self.0.atime_ns)
     }
 
-    /// When its content has changed.
+    /// The time when the contents were last modified (mtime).
     pub fn modified(&self) -> SystemTime {
         time(self.0.mtime_ns)
     }
 
-    /// When its content, attributes or names have changed.
+    /// The time when the contents, attributes or links last changed (ctime).
     pub fn changed(&self) -> SystemTime {
         time(self.0.ctime_ns)
     }
 
-    /// When it was made; `None` if that was before version 0.3.0.
+    /// The creation time, or `None` if the file was created before version 0.3.0.
     pub fn created(&self) -> Option<SystemTime> {
         (self.0.btime_ns != 0).then(|| time(self.0.btime_ns))
     }
 }
 
-/// An entry of a directory.
+/// A directory entry.
 #[derive(Clone, Debug)]
 pub struct DirEntry {
     path: PathBuf,
@@ -148,30 +148,30 @@ pub struct DirEntry {
 }
 
 impl DirEntry {
-    /// The path of the directory with the entry's name.
+    /// The directory's path joined with the entry's name.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The name alone.
+    /// The entry's name, without the directory.
     pub fn file_name(&self) -> &OsStr {
         OsStr::from_bytes(&self.listed.name)
     }
 
-    /// Its type. A symbolic link is not followed.
+    /// The file type. Symbolic links are not followed.
     pub fn file_type(&self) -> FileType {
         type_of(self.listed.kind)
     }
 
-    /// The attributes that came with the listing. EACCES if the caller may not search the
-    /// directory.
+    /// Returns the attributes that were fetched with the listing. Fails with EACCES if the caller
+    /// has no search permission on the directory.
     pub fn metadata(&self) -> io::Result<Metadata> {
         Ok(Metadata(self.listed.attr.ok_or(Errno::EACCES)?))
     }
 }
 
-/// The entries of a directory without `.` and `..`, in no particular order. A name that stays
-/// meanwhile comes exactly once.
+/// The entries of a directory, excluding `.` and `..`, in no particular order. An entry that exists
+/// throughout the listing is returned exactly once.
 ///
 /// # Examples
 ///
@@ -196,7 +196,7 @@ pub struct ReadDir {
 }
 
 impl ReadDir {
-    /// The next entry; `None` at the end.
+    /// Returns the next entry, or `None` at the end.
     pub async fn next_entry(&mut self) -> io::Result<Option<DirEntry>> {
         loop {
             if let Some(listed) = self.page.find(|entry| entry.name != "." && entry.name != "..") {
@@ -219,19 +219,19 @@ impl ReadDir {
 }
 
 impl Filesystem {
-    /// The attributes of a path, as from stat(2).
+    /// Returns the attributes of a path, as stat(2) does.
     pub async fn metadata(&self, path: impl AsRef<Path>) -> io::Result<Metadata> {
         let path = path.as_ref();
         self.call("metadata", path, || self.find(path, true)).await.map(Metadata)
     }
 
-    /// The same without following a symbolic link at the end, as from lstat(2).
+    /// Returns the attributes of a path without following a final symbolic link, as lstat(2) does.
     pub async fn symlink_metadata(&self, path: impl AsRef<Path>) -> io::Result<Metadata> {
         let path = path.as_ref();
         self.call("symlink_metadata", path, || self.find(path, false)).await.map(Metadata)
     }
 
-    /// Whether the path leads to a file. Fails if that cannot be told.
+    /// Returns whether the path exists. Fails if that cannot be determined.
     pub async fn try_exists(&self, path: impl AsRef<Path>) -> io::Result<bool> {
         match self.metadata(path).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -239,7 +239,7 @@ impl Filesystem {
         }
     }
 
-    /// The target of a symbolic link, as from readlink(2).
+    /// Returns the target of a symbolic link, as readlink(2) does.
     pub async fn read_link(&self, path: impl AsRef<Path>) -> io::Result<PathBuf> {
         let path = path.as_ref();
         let target = self.call("read_link", path, || async {

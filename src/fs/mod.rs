@@ -1,13 +1,13 @@
-//! Uses the files of a cluster without a mount, in the manner of `std::fs` and `tokio::fs`.
-//! docs/guide/library.md is the manual.
+//! Access to a cluster's files without a mount, with an API modelled on `std::fs` and `tokio::fs`.
+//! See docs/guide/library.md for the manual.
 //!
-//! Paths begin at the root of the credential's export, with or without a slash, and so do the
-//! absolute targets of symbolic links. Calls fail as the system calls of Linux do, and
-//! [`io::Error::raw_os_error`] has their errno. EIO means that the cluster has not answered in
-//! time, or that the session has ended; the call may then have taken effect.
+//! Paths, with or without a leading slash, are relative to the root of the credential's export, and
+//! so are absolute symbolic link targets. Calls fail with the same errors as Linux system calls,
+//! and [`io::Error::raw_os_error`] returns the errno. EIO means that the cluster did not respond in
+//! time or that the session ended; the operation may still have taken effect.
 //!
-//! Every call can be cancelled. Each of its steps is then whole or absent, and takes effect before
-//! the later calls with that path or that [`File`].
+//! Every call can be cancelled. Each step of a cancelled call either completes or does not happen
+//! at all, and takes effect before later calls on the same path or [`File`].
 
 mod attributes;
 mod caller;
@@ -37,12 +37,11 @@ use std::sync::Arc;
 /// How often a call follows its path, if other clients keep replacing what it leads to.
 const ATTEMPTS_MAX: u32 = 8;
 
-/// The files of one export, as one [`Caller`] may use them. Clones share their session and their
-/// caches.
+/// The files of one export, accessed as one [`Caller`]. Clones share the session and the caches.
 ///
 /// # Examples
 ///
-/// Each task takes a clone, and the program closes the session once:
+/// Each task takes a clone, and the application closes the session once:
 ///
 /// ```no_run
 /// # async fn example(files: mooseng::fs::Filesystem) -> std::io::Result<()> {
@@ -61,13 +60,15 @@ pub struct Filesystem {
 }
 
 impl Filesystem {
-    /// Uses a client that is connected already. It ends with the last clone and the last file.
+    /// Wraps a client that is already connected. The client shuts down when the last clone and the
+    /// last file are dropped.
     pub fn over(client: Arc<Client>, caller: Caller) -> Filesystem {
         let connection = Connection::new(client);
         Filesystem { caller: caller.under(connection.client.grant()), connection }
     }
 
-    /// The same files for another caller. As on a mount, the export may take that for another user.
+    /// Returns the same filesystem for a different caller. As on a mount, the export may map the
+    /// caller to another user.
     pub fn as_caller(&self, caller: Caller) -> Filesystem {
         Filesystem {
             connection: self.connection.clone(),
@@ -75,8 +76,9 @@ impl Filesystem {
         }
     }
 
-    /// Returns when all earlier changes of all clones are durable. Fails once for each loss of
-    /// changes whose calls had succeeded. A [`File`] that is still open reports its own losses.
+    /// Waits until all earlier changes made through any clone are durable. If changes were lost
+    /// after their calls succeeded, each loss is reported once. A [`File`] that is still open
+    /// reports its own losses.
     ///
     /// # Examples
     ///
@@ -97,9 +99,9 @@ impl Filesystem {
         Ok(synced.and(self.connection.take_error())?)
     }
 
-    /// [`Filesystem::sync_all`], and then ends the session of all clones. A program that exits
-    /// without it may lose its latest changes, and others wait up to 10 s for the files that it has
-    /// made; see [`ConnectOptions::leases`].
+    /// Calls [`Filesystem::sync_all`], then closes the session for all clones. A process that exits
+    /// without calling this may lose its latest changes, and other clients wait up to 10 s for the
+    /// files that it created; see [`ConnectOptions::leases`].
     pub async fn close(self) -> io::Result<()> {
         self.connection.settled().await;
         let client = self.connection.client.clone();

@@ -22,7 +22,7 @@ impl Filesystem {
         Ok(end)
     }
 
-    /// Makes a directory with the mode 0o777 less the umask, as mkdir(2) does.
+    /// Creates a directory with mode 0o777 minus the umask, as mkdir(2) does.
     pub async fn create_dir(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref();
         let caller = &self.caller;
@@ -37,7 +37,7 @@ impl Filesystem {
         .await
     }
 
-    /// Makes a directory and those above it, as far as they are missing.
+    /// Creates a directory and any missing parent directories.
     pub async fn create_dir_all(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let mut dirs =
             Vec::from_iter(path.as_ref().ancestors().filter(|dir| !dir.as_os_str().is_empty()));
@@ -51,7 +51,7 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Makes `link` a symbolic link to `target`, as symlink(2) does.
+    /// Creates `link` as a symbolic link to `target`, as symlink(2) does.
     pub async fn symlink(
         &self,
         target: impl AsRef<Path>,
@@ -73,7 +73,7 @@ impl Filesystem {
         .await
     }
 
-    /// Gives a file the further name `link`, as link(2) does with `fs.protected_hardlinks`.
+    /// Creates `link` as a hard link to a file, as link(2) does with `fs.protected_hardlinks`.
     pub async fn hard_link(
         &self,
         original: impl AsRef<Path>,
@@ -95,7 +95,7 @@ impl Filesystem {
         .await
     }
 
-    /// Removes a name that is not a directory's, as unlink(2) does.
+    /// Removes a file or any other entry that is not a directory, as unlink(2) does.
     pub async fn remove_file(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref();
         self.call("remove_file", path, || async {
@@ -124,8 +124,8 @@ impl Filesystem {
         .await
     }
 
-    /// Removes a directory with all below it. It follows no symbolic link, also if one takes the
-    /// place of a directory meanwhile.
+    /// Removes a directory and all its contents. Symbolic links are never followed, even if one
+    /// replaces a directory during the removal.
     pub async fn remove_dir_all(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref();
         let client = self.client();
@@ -174,12 +174,12 @@ impl Filesystem {
         self.remove_dir(path).await
     }
 
-    /// Moves a name and replaces `to`, as rename(2) does. After a crash `to` never shows an older
-    /// content of the moved file.
+    /// Renames a file or directory, replacing `to`, as rename(2) does. After a crash, `to` never
+    /// has an older version of the renamed file's contents.
     ///
     /// # Examples
     ///
-    /// Readers find the old content or the new one, and never a part:
+    /// Readers see either the old or the new contents, never a partial file:
     ///
     /// ```no_run
     /// # async fn example(files: mooseng::fs::Filesystem) -> std::io::Result<()> {

@@ -10,11 +10,11 @@ use std::io;
 use std::path::Path;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// How [`Filesystem::open_with`] opens a file. The options mean what those of `std::fs` do.
+/// Options for [`Filesystem::open_with`]. They have the same meaning as in `std::fs`.
 ///
 /// # Examples
 ///
-/// Programs on several machines can append to one log:
+/// Processes on several machines can append to the same log:
 ///
 /// ```no_run
 /// # async fn example(files: mooseng::fs::Filesystem) -> std::io::Result<()> {
@@ -47,42 +47,43 @@ impl Default for OpenOptions {
 }
 
 impl OpenOptions {
-    /// All options are off.
+    /// Returns options with every flag off.
     pub fn new() -> OpenOptions {
         OpenOptions::default()
     }
 
-    /// The file can be read.
+    /// Opens the file for reading.
     pub fn read(self, read: bool) -> OpenOptions {
         OpenOptions { read, ..self }
     }
 
-    /// The file can be written.
+    /// Opens the file for writing.
     pub fn write(self, write: bool) -> OpenOptions {
         OpenOptions { write, ..self }
     }
 
-    /// Each write goes to the end, also beside writers on other machines.
+    /// Appends every write to the end of the file, even with concurrent writers on other machines.
     pub fn append(self, append: bool) -> OpenOptions {
         OpenOptions { append, ..self }
     }
 
-    /// An existing file becomes empty.
+    /// Truncates the file to zero length if it exists.
     pub fn truncate(self, truncate: bool) -> OpenOptions {
         OpenOptions { truncate, ..self }
     }
 
-    /// A missing file is made.
+    /// Creates the file if it does not exist.
     pub fn create(self, create: bool) -> OpenOptions {
         OpenOptions { create, ..self }
     }
 
-    /// The file is made, and of all clients that try at once all but one get EEXIST.
+    /// Creates the file, which must not exist. If several clients try concurrently, one succeeds
+    /// and the others get EEXIST.
     pub fn create_new(self, create_new: bool) -> OpenOptions {
         OpenOptions { create_new, ..self }
     }
 
-    /// The mode of a new file before the umask; 0o666 by default.
+    /// Sets the mode of a new file, before the umask is applied; 0o666 by default.
     pub fn mode(self, mode: u32) -> OpenOptions {
         OpenOptions { mode, ..self }
     }
@@ -103,8 +104,8 @@ impl OpenOptions {
 }
 
 impl Filesystem {
-    /// Opens a regular file, as open(2) does. EISDIR for a directory, ENXIO for a device, a FIFO or
-    /// a socket, and EINVAL for options that contradict each other.
+    /// Opens a regular file, as open(2) does. Fails with EISDIR for a directory, ENXIO for a
+    /// device, FIFO or socket, and EINVAL for conflicting options.
     pub async fn open_with(
         &self,
         path: impl AsRef<Path>,
@@ -160,12 +161,12 @@ impl Filesystem {
         self.open_with(path, OpenOptions::new().read(true)).await
     }
 
-    /// Opens a file for writing, which is made or emptied.
+    /// Opens a file for writing, creating or truncating it.
     pub async fn create(&self, path: impl AsRef<Path>) -> io::Result<File> {
         self.open_with(path, OpenOptions::new().write(true).create(true).truncate(true)).await
     }
 
-    /// All bytes of a file.
+    /// Reads a whole file.
     pub async fn read(&self, path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
         let mut file = self.open(path).await?;
         let mut all = Vec::new();
@@ -173,23 +174,23 @@ impl Filesystem {
         file.read_to_end(&mut all).await.map(|_| all)
     }
 
-    /// The text of a file; `InvalidData` unless it is UTF-8.
+    /// Reads a whole file as text. Fails with `InvalidData` if it is not valid UTF-8.
     pub async fn read_to_string(&self, path: impl AsRef<Path>) -> io::Result<String> {
         String::from_utf8(self.read(path).await?)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 
-    /// Makes these bytes the content of a file. Other clients find them afterwards, and
-    /// [`Filesystem::sync_all`] makes them durable.
+    /// Writes `bytes` as the entire contents of a file. Other clients see the data once the call
+    /// returns, and [`Filesystem::sync_all`] makes it durable.
     pub async fn write(&self, path: impl AsRef<Path>, bytes: impl AsRef<[u8]>) -> io::Result<()> {
         let mut file = self.create(path).await?;
         file.write_all(bytes.as_ref()).await?;
         file.close().await
     }
 
-    /// Gives `to` the content of `from`, and returns its length. A new file gets the mode of `from`
-    /// less the umask. Within one volume and class the two share their bytes. EINVAL if both are
-    /// one file.
+    /// Copies the contents of `from` to `to`, and returns the length. A new file gets the mode of
+    /// `from` minus the umask. Within the same volume and storage class, the two files share their
+    /// data. Fails with EINVAL if both paths refer to the same file.
     pub async fn copy(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<u64> {
         let to = to.as_ref();
         let mut source = self.open(from).await?;

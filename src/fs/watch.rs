@@ -16,14 +16,15 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::{fmt, io};
 
-/// Where a [`Watch`] begins. A program stores it as text, and parses that after its restart.
+/// A position in the change feed at which a [`Watch`] starts. An application can save it as text
+/// and parse it after a restart.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Cursor(Start);
 
 impl Cursor {
-    /// The watch begins with the next change.
+    /// Starts with the next change.
     pub const NOW: Cursor = Cursor(Start::Now);
-    /// The watch begins with the oldest change that the feed has.
+    /// Starts with the oldest change in the change feed.
     pub const OLDEST: Cursor = Cursor(Start::Oldest);
 }
 
@@ -36,31 +37,32 @@ impl fmt::Display for Cursor {
 impl std::str::FromStr for Cursor {
     type Err = io::Error;
 
-    /// EINVAL if the text is not that of a cursor.
+    /// Fails with EINVAL if the text is not a valid cursor.
     fn from_str(text: &str) -> io::Result<Cursor> {
         Ok(Cursor(Start::parse(text.trim()).ok_or(Errno::EINVAL)?))
     }
 }
 
-/// What has happened. Its text is its name in lower case.
+/// The type of a change. It is displayed as its name in lower case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ChangeKind {
-    /// Changes are missing before the next one, so the reader must look at the whole directory.
+    /// Some changes before the next one are missing, so the application must rescan the whole
+    /// directory.
     Gap,
-    /// A name was made, or an object of S3 was put.
+    /// An entry was created, or an S3 object was uploaded.
     Create,
-    /// A name was removed.
+    /// An entry was removed.
     Remove,
-    /// A name has moved from the old path, and has replaced what had the new one.
+    /// An entry was renamed from the old path, replacing any entry at the new path.
     Rename,
-    /// The two paths have exchanged their files.
+    /// The files at the two paths were swapped.
     Exchange,
-    /// The content or the size of a file has changed.
+    /// The contents or the size of a file changed.
     Write,
-    /// A written file was closed, and every client finds its bytes.
+    /// A file was closed after writing, and its data is visible to every client.
     Close,
-    /// Mode, owner, times or extended attributes have changed.
+    /// The mode, owner, times or extended attributes changed.
     Attrib,
 }
 
@@ -70,7 +72,7 @@ impl fmt::Display for ChangeKind {
     }
 }
 
-/// One change below the directory of a [`Watch`].
+/// A change under the directory of a [`Watch`].
 #[derive(Clone, Debug)]
 pub struct Change {
     found: pb::FeedChange,
@@ -78,7 +80,7 @@ pub struct Change {
 }
 
 impl Change {
-    /// What has happened. A kind of a later release counts as a gap.
+    /// The type of the change. A type added in a later release is reported as a gap.
     pub fn kind(&self) -> ChangeKind {
         match self.found.kind() {
             pb::ChangeKind::Gap => ChangeKind::Gap,
@@ -92,57 +94,58 @@ impl Change {
         }
     }
 
-    /// The path at that time, from the watched directory on. It is empty for that directory itself.
-    /// `None` for a gap, and for a name that has moved out of the directory.
+    /// The path at the time of the change, relative to the watched directory; empty for that
+    /// directory itself. `None` for a gap, and for an entry that was moved out of the directory.
     pub fn path(&self) -> Option<&Path> {
         self.found.path.as_deref().map(|path| OsStr::from_bytes(path).as_ref())
     }
 
-    /// The path before a rename or exchange, if it lay in the watched directory.
+    /// The path before a rename or exchange, if it was inside the watched directory.
     pub fn old_path(&self) -> Option<&Path> {
         self.found.old_path.as_deref().map(|path| OsStr::from_bytes(path).as_ref())
     }
 
-    /// When it has happened, nanoseconds since 1970.
+    /// The time of the change, in nanoseconds since the Unix epoch.
     pub fn time_ns(&self) -> u64 {
         self.found.time_ns
     }
 
-    /// The user whose program has made it; `None` if its mount has not said that.
+    /// The user whose process made the change, or `None` if the client did not report it.
     pub fn user(&self) -> Option<u32> {
         self.found.user
     }
 
-    /// The machine of that mount, gateway or program.
+    /// The host of the client (mount, S3 gateway or application) that made the change.
     pub fn host(&self) -> &str {
         &self.found.host
     }
 
-    /// The number of the inode; 0 for a gap.
+    /// The inode number; 0 for a gap.
     pub fn ino(&self) -> u64 {
         self.found.inode
     }
 
-    /// The type of that inode; `None` for a gap.
+    /// The file type; `None` for a gap.
     pub fn file_type(&self) -> Option<FileType> {
         (self.found.inode != 0).then(|| type_of(self.found.file()))
     }
 
-    /// Its size after the change, bytes.
+    /// The file's size in bytes after the change.
     pub fn size(&self) -> u64 {
         self.found.size
     }
 
-    /// A watch from this cursor begins with the next change.
+    /// A cursor that resumes the watch right after this change.
     pub fn cursor(&self) -> Cursor {
         self.cursor
     }
 }
 
-/// The changes below a directory from all clients, each once and in the order in which they took
-/// effect. It follows the directory through renames, and ends after its removal.
+/// The changes that any client makes under a directory, each delivered once and in the order in
+/// which they took effect. The watch follows the directory across renames, and ends when the
+/// directory is removed.
 ///
-/// A watch is a [`Stream`]. After an error such as EIO it goes on where it was.
+/// A watch is a [`Stream`]. After an error such as EIO, it resumes where it left off.
 ///
 /// # Examples
 ///
@@ -171,9 +174,9 @@ pub struct Watch {
 }
 
 impl Filesystem {
-    /// Begins to watch a directory. Its volume needs a feed (`mooseng feed DIR on`), or the call fails
-    /// with ENODATA. EPERM unless the caller is root, and the export allows root. EBUSY while the first
-    /// feed of a cluster is being prepared.
+    /// Starts watching a directory. Fails with ENODATA unless its volume has a change feed
+    /// (`mooseng feed DIR on`), with EPERM unless the caller is root and the export allows root,
+    /// and with EBUSY while the cluster's first change feed is being prepared.
     pub async fn watch(&self, path: impl AsRef<Path>, from: Cursor) -> io::Result<Watch> {
         let path = path.as_ref();
         let dir = InodeId(self.call("watch", path, || self.find(path, true)).await?.inode);
@@ -192,14 +195,15 @@ impl Filesystem {
 }
 
 impl Watch {
-    /// Waits for the next change; `None` after the removal of the directory. A call that is cancelled
-    /// loses no change.
+    /// Waits for the next change. Returns `None` once the directory has been removed. Cancelling
+    /// the call loses no changes.
     pub async fn next_change(&mut self) -> io::Result<Option<Change>> {
         self.next().await.transpose()
     }
 
-    /// A watch from this cursor begins with the change that this one returns next. It moves on while
-    /// only other directories change, so store it now and then even if no change comes.
+    /// Returns a cursor that resumes at the change that this watch would return next. It also
+    /// advances when only other directories change, so save it periodically even if no changes
+    /// arrive.
     pub fn cursor(&self) -> Cursor {
         if self.page.is_empty() { self.next } else { self.cursor }
     }

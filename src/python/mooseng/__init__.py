@@ -1,4 +1,4 @@
-"""Reads and writes the files of a MooseNG cluster, without a mount, FUSE or root.
+"""Read and write files in a MooseNG cluster without a mount, FUSE or root privileges.
 
     import mooseng
 
@@ -7,7 +7,7 @@
         with fs.open("/greeting") as file:
             print(file.read())
 
-Libraries that use fsspec reach the same files by URLs such as `mooseng://greeting`.
+Libraries that use fsspec can access the same files through URLs such as `mooseng://greeting`.
 """
 
 from ._file import File

@@ -15,7 +15,7 @@ def resolve(credential: str | bytes | os.PathLike[str] | os.PathLike[bytes] | No
     """Return the absolute path, because a worker may have another directory or environment."""
     credential = credential or os.environ.get("MOOSENG_CREDENTIAL")
     if not credential:
-        raise ValueError("no credential: pass the file of an export, or set MOOSENG_CREDENTIAL")
+        raise ValueError("no credential: pass an export credential file, or set MOOSENG_CREDENTIAL")
     return os.path.abspath(os.path.expanduser(os.fsdecode(credential)))
 
 

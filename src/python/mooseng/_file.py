@@ -51,8 +51,8 @@ class _Stream:
     _native: OpenFile
 
     closed: Any = property(operator.attrgetter("_native.closed"))
-    flush: Any = Forward("flush", "Store the written bytes in the cluster, and wait for that.")
-    close: Any = Forward("close", "Close the file. Raise OSError if written bytes are lost.")
+    flush: Any = Forward("flush", "Wait until the written data is stored in the cluster.")
+    close: Any = Forward("close", "Close the file. Raise OSError if written data was lost.")
 
     def _open_file(self) -> OpenFile:
         return self._native
@@ -89,7 +89,7 @@ class _Stream:
         return True
 
     def readinto(self, buffer: WriteableBuffer, /) -> int:
-        """Fill the buffer, and return the number of bytes. It is smaller only at the end."""
+        """Read into the buffer and return the byte count, which is short only at end of file."""
         start, filled = self._native.position, 0
         with memoryview(buffer) as whole:
             while filled < whole.nbytes:
@@ -103,18 +103,18 @@ class _Stream:
         return filled
 
     def read(self, size: int | None = -1, /) -> bytes:
-        """Read `size` bytes, and fewer only at the end of the file. Without a size, read all."""
+        """Read `size` bytes (fewer only at end of file), or all the rest if no size is given."""
         start = self._native.position
         data = self._read_at(_OFFSET_MAX if size is None or size < 0 else size, start)
         self._native.position = start + len(data)
         return data
 
     def tell(self) -> int:
-        """Return the position."""
+        """Return the current position."""
         return self._native.position
 
     def seek(self, offset: int, whence: int = os.SEEK_SET, /) -> int:
-        """Move the position, and return the new one."""
+        """Change the position, and return the new position."""
         if self.closed:
             raise ValueError("I/O operation on closed file")
         if whence == os.SEEK_CUR:
@@ -127,7 +127,7 @@ class _Stream:
         return position
 
     def truncate(self, size: int | None = None, /) -> int:
-        """Cut the file off or extend it with zeros, by default at the position. Return the size."""
+        """Truncate or zero-extend the file (default: to the current position). Return the size."""
         position = self._native.position
         if not self.writable():
             raise io.UnsupportedOperation("File not open for writing")
@@ -138,12 +138,12 @@ class _Stream:
 
 
 class File(_Stream, io.RawIOBase):
-    """An unbuffered binary file, like `io.FileIO` but without a descriptor.
+    """An unbuffered binary file, like `io.FileIO` but without a file descriptor.
 
-    `Filesystem.open` returns it for `buffering=0`. A buffered file has it as `raw`.
+    `Filesystem.open` returns it for `buffering=0`. A buffered file exposes it as `raw`.
 
-    After a fork the child opens a read-only file again, and has a position of its own. That fails
-    with ESTALE if the path leads to another file by then. A file that is open for writing gives
+    After a fork, the child reopens a read-only file and has its own position. This fails with
+    ESTALE if the path now refers to a different file. A file that is open for writing fails with
     EBADF in the child.
     """
 
@@ -174,16 +174,16 @@ class File(_Stream, io.RawIOBase):
         return self._native
 
     def pread(self, size: int, offset: int) -> bytes:
-        """Read `size` bytes at `offset`, and fewer only at the end of the file.
+        """Read `size` bytes at `offset` (fewer only at end of file).
 
-        The position stays as it is, so threads can share the file.
+        The file position does not change, so threads can share the file.
         """
         return self._read_at(size, self._offset(offset))
 
     def pwrite(self, data: ReadableBuffer, offset: int) -> int:
-        """Write all of `data` at `offset`, or in the mode "a" at the end. Return its length.
+        """Write all of `data` at `offset`, or at the end in append mode. Return its length.
 
-        The position stays as it is, so threads can share the file.
+        The file position does not change, so threads can share the file.
         """
         return self._native.write_at(data, self._offset(offset))
 
@@ -196,7 +196,7 @@ class File(_Stream, io.RawIOBase):
         return stat_result(self._open_file().stat())
 
     def sync(self) -> None:
-        """Make the written bytes durable, as `os.fsync` does."""
+        """Make the written data durable, as `os.fsync` does."""
         self._open_file().sync()
 
 
@@ -221,12 +221,12 @@ class Writer(_Stream, io.BufferedIOBase):
         return f"<mooseng.Writer name={self.name!r} mode={self.mode!r}>"
 
     def read(self, size: int | None = -1, /) -> bytes:
-        """Read `size` bytes, and fewer only at the end of the file. Without a size, read all."""
+        """Read `size` bytes (fewer only at end of file), or all the rest if no size is given."""
         with self._reading:
             return super().read(size)
 
     def readinto(self, buffer: WriteableBuffer, /) -> int:
-        """Fill the buffer, and return the number of bytes. It is smaller only at the end."""
+        """Read into the buffer and return the byte count, which is short only at end of file."""
         with self._reading:
             return super().readinto(buffer)
 
@@ -239,7 +239,7 @@ class Writer(_Stream, io.BufferedIOBase):
     readinto1 = readinto
 
     def peek(self, size: int = 0, /) -> bytes:
-        """Return some of the next bytes, and keep the position."""
+        """Return upcoming bytes without advancing the position."""
         return self._read_at(max(size, READ_BUFFER_BYTES), self._native.position)
 
     def detach(self) -> File:

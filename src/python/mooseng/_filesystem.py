@@ -34,22 +34,22 @@ def connect(
     cached_inodes: int = CACHED_INODES,
     leases: bool = False,
 ) -> Filesystem:
-    """Open a session with the cluster, whose calls have the user and umask of this process.
+    """Open a session with the cluster. Operations use the user and umask of this process.
 
     Args:
-        credential: The file that `mooseng export create` has written. The default is the value of
-            the environment variable MOOSENG_CREDENTIAL.
-        cache_bytes: Bytes of file data that each process keeps in memory.
-        cached_inodes: Files and directories whose attributes each process keeps in memory.
-        leases: Makes creating many small files faster. But if the process is killed, it may lose
-            files that it has closed, and other clients wait up to 10 s for its files.
+        credential: Path of a credential file written by `mooseng export create`. Defaults to the
+            environment variable MOOSENG_CREDENTIAL.
+        cache_bytes: Size of each process's in-memory data cache, in bytes.
+        cached_inodes: Number of files and directories whose attributes each process caches.
+        leases: Speeds up creating many small files. However, if the process is killed, it may lose
+            files that it already closed, and other clients wait up to 10 s for its files.
 
     Raises:
-        FileNotFoundError: The credential does not exist.
-        PermissionError: The masters refuse the credential.
-        TimeoutError: No master answers within 30 s.
-        OSError: The credential is damaged, or other users can read it.
-        ValueError: There is no credential, or a number is negative.
+        FileNotFoundError: The credential file does not exist.
+        PermissionError: The masters rejected the credential.
+        TimeoutError: No master responded within 30 s.
+        OSError: The credential file is damaged, or readable by other users.
+        ValueError: No credential was specified, or a number is negative.
     """
     connection = Connection(settings(credential, cache_bytes, cached_inodes, leases))
     connection.connect()
@@ -63,7 +63,7 @@ def settings(
     path = _credentials.resolve(credential)
     for name, number in ("cache_bytes", cache_bytes), ("cached_inodes", cached_inodes):
         if not isinstance(number, int) or not 0 <= number < 2**40:
-            raise ValueError(f"{name} is {number!r}: pass a whole number from 0 to below 2**40")
+            raise ValueError(f"{name} is {number!r}: it must be an integer from 0 to 2**40 - 1")
     return Settings(path, cache_bytes, cached_inodes, bool(leases))
 
 
@@ -73,16 +73,16 @@ def shared(settings: Settings) -> Filesystem:
 
 
 class Filesystem:
-    """The files of one export. `mooseng.connect` returns it.
+    """The files of one export, as returned by `mooseng.connect`.
 
-    Paths begin at the root of the export. The methods work like the functions of `os` and `shutil`
-    with the same names, and raise OSError with the errno that Linux would return. EIO means that
-    the cluster has not answered in time, and the call may then have taken effect. So may a call
-    that Ctrl-C has ended.
+    Paths are relative to the root of the export. The methods work like the `os` and `shutil`
+    functions of the same name, and raise OSError with the errno that Linux would return. EIO means
+    that the cluster did not respond in time; the operation may still have taken effect. The same
+    applies to a call interrupted by Ctrl-C.
 
-    Threads can share a filesystem. A forked child and an unpickled copy connect at their first
-    call, which raises ConnectionError or TimeoutError if that fails. A pickle contains the path of
-    the credential, but not its key.
+    Threads can share a filesystem. A forked child or an unpickled copy connects on its first call,
+    which raises ConnectionError or TimeoutError if it cannot connect. A pickle contains the path of
+    the credential file, but not the identity key.
     """
 
     def __init__(self, connection: Connection) -> None:
@@ -133,7 +133,7 @@ class Filesystem:
     ) -> IO[Any] | File:
         """Open a file, as the built-in `open` does.
 
-        The file has no `fileno`. It can be pickled if it is buffered and has the mode "rb".
+        The file has no `fileno`. It can be pickled if it is buffered and opened in mode "rb".
         """
         letters = set(mode)
         is_text = "b" not in letters
@@ -172,7 +172,7 @@ class Filesystem:
         return Writer(raw, _WRITE_BUFFER_BYTES)
 
     def read_bytes(self, path: Path, start: int | None = None, end: int | None = None) -> bytes:
-        """Return the bytes of a file, or those of the slice `[start:end]`."""
+        """Return the contents of a file, or the byte range `[start:end]`."""
         return self._session().read((os.fsdecode(path), start, end))
 
     @overload
@@ -188,10 +188,10 @@ class Filesystem:
     def read_many(
         self, wanted: Iterable[Path | Range], *, return_errors: bool = False
     ) -> list[bytes] | list[bytes | OSError]:
-        """Read many files at the same time, and return their bytes in the same order.
+        """Read many files concurrently, and return their contents in the order requested.
 
-        Each item is a path, or a tuple of a path, a start and an end as for `read_bytes`. The first
-        error is raised. With `return_errors` each error takes the place of its bytes instead.
+        Each item is a path, or a `(path, start, end)` tuple as for `read_bytes`. The first error is
+        raised. With `return_errors`, each error is returned in place of that item's data instead.
         """
         if isinstance(wanted, str | bytes):
             raise TypeError("read_many takes a list of paths: use read_bytes for one file")
@@ -204,18 +204,18 @@ class Filesystem:
         return results
 
     def write_bytes(self, path: Path, data: ReadableBuffer) -> int:
-        """Make `data` the content of a file, and return its length."""
+        """Write `data` as the entire contents of a file, and return its length."""
         # An argument of a wrong type must not empty the file.
         with memoryview(data) as view, self.open(path, "wb", 0) as file:
             return int(file.write(data if isinstance(data, bytes) else view))
 
     def stat(self, path: Path, *, follow_symlinks: bool = True) -> os.stat_result:
-        """Return the attributes of a file. `st_dev` is 0, and the counts of blocks are None."""
+        """Return the attributes of a file. `st_dev` is 0, and the block fields are None."""
         session = self._session()
         return stat_result((session.stat if follow_symlinks else session.lstat)(os.fsdecode(path)))
 
     def exists(self, path: Path) -> bool:
-        """Return whether the path exists. Raise OSError if that is unknown."""
+        """Return whether the path exists. Raise OSError if that cannot be determined."""
         try:
             self.stat(path)
         except OSError as error:
@@ -238,11 +238,11 @@ class Filesystem:
         return self._session().readlink(os.fsdecode(path))
 
     def mkdir(self, path: Path) -> None:
-        """Make a directory."""
+        """Create a directory."""
         self._session().mkdir(os.fsdecode(path), umask())
 
     def makedirs(self, path: Path, *, exist_ok: bool = False) -> None:
-        """Make a directory, and those above it that are missing."""
+        """Create a directory and any missing parent directories."""
         path = os.fsdecode(path)
         if exist_ok:
             self._session().makedirs(path, umask())
@@ -259,23 +259,23 @@ class Filesystem:
         self._session().rmdir(os.fsdecode(path))
 
     def rmtree(self, path: Path) -> None:
-        """Remove a directory with all below it. Symbolic links are not followed."""
+        """Remove a directory and all its contents. Symbolic links are not followed."""
         self._session().rmtree(os.fsdecode(path))
 
     def rename(self, source: Path, target: Path) -> None:
-        """Move a file or a directory in one step. An existing file `target` is replaced."""
+        """Atomically rename a file or directory. An existing file at `target` is replaced."""
         self._session().rename(os.fsdecode(source), os.fsdecode(target))
 
     def copyfile(self, source: Path, target: Path) -> None:
-        """Copy a file. Within one volume and storage class the two files share their bytes."""
+        """Copy a file. Within the same volume and storage class, the two files share their data."""
         self._session().copy(os.fsdecode(source), os.fsdecode(target), umask())
 
     def symlink(self, target: Path, link: Path) -> None:
-        """Make `link` a symbolic link to `target`."""
+        """Create `link` as a symbolic link to `target`."""
         self._session().symlink(os.fsdecode(target), os.fsdecode(link))
 
     def link(self, original: Path, link: Path) -> None:
-        """Give a file the further name `link`."""
+        """Create `link` as a hard link to `original`."""
         self._session().link(os.fsdecode(original), os.fsdecode(link))
 
     def chmod(self, path: Path, mode: int) -> None:
@@ -283,23 +283,23 @@ class Filesystem:
         self._session().chmod(os.fsdecode(path), mode)
 
     def touch(self, path: Path) -> None:
-        """Set the times of a file to the present. A missing file is made."""
+        """Set a file's timestamps to the current time, creating the file if it does not exist."""
         try:
             self._session().touch(os.fsdecode(path))
         except FileNotFoundError:
             self.open(path, "ab", 0).close()
 
     def watch(self, path: Path, cursor: str = "now") -> Watch:
-        """Begin to watch a directory, from `now`, from the `oldest` change or from a cursor.
+        """Start watching a directory from `now`, from the `oldest` change, or from a saved cursor.
 
         Raises:
             PermissionError: The process is not root, or the export does not allow root.
-            OSError: ENODATA if the volume has no feed, and EINVAL if `cursor` is none.
+            OSError: ENODATA if the volume has no change feed, or EINVAL if `cursor` is invalid.
         """
         return Watch(self._session().watch(os.fsdecode(path), cursor))
 
     def sync(self) -> None:
-        """Make all changes durable, except for bytes in the buffers of open files."""
+        """Make all changes durable, except for data still buffered in open files."""
         self._session().sync()
 
     def close(self) -> None:

@@ -49,7 +49,7 @@ def _merge(files: Filesystem, source: str, target: str) -> None:
 def _move_to_other_volume(files: Filesystem, source: str, target: str, *, merges: bool) -> None:
     is_dir = stat.S_ISDIR(files.stat(source, follow_symlinks=False).st_mode)
     if is_dir and target.startswith(source + "/"):
-        raise OSError(errno.EINVAL, "a directory cannot move into itself", source, None, target)
+        raise OSError(errno.EINVAL, "cannot move a directory into itself", source, None, target)
     if is_dir and files.exists(target) and files.listdir(target):
         if not (merges and _can_merge(files, source, target)):
             raise OSError(errno.ENOTEMPTY, "Directory not empty", source, None, target)

@@ -9,21 +9,21 @@ from ._native import Watcher
 
 
 class Change(NamedTuple):
-    """One change below the directory of a `Watch`.
+    """A change under the directory of a `Watch`.
 
     Attributes:
-        kind: `create`, `remove`, `rename`, `exchange`, `write`, `close` or `attrib`. `gap` says
-            that changes are missing, so the reader must look at the whole directory.
-        path: From the watched directory on, and empty for that itself. None for a gap, and for a
-            name that has moved out of the directory.
-        old_path: The path before a rename or exchange, if it lay in the directory.
-        is_dir: Whether a directory has changed.
-        inode: Its `st_ino`.
-        size: Its size after the change, bytes.
-        time_ns: When it has happened, nanoseconds since 1970.
-        uid: The user whose program has made it; None if its mount has not said that.
-        host: The machine of that mount, gateway or program.
-        cursor: A watch from this cursor begins with the next change.
+        kind: `create`, `remove`, `rename`, `exchange`, `write`, `close` or `attrib`. `gap` means
+            that changes are missing, so the application must rescan the whole directory.
+        path: Relative to the watched directory; empty for that directory itself. None for a gap,
+            and for an entry that was moved out of the directory.
+        old_path: The path before a rename or exchange, if it was inside the directory.
+        is_dir: Whether the changed entry is a directory.
+        inode: The entry's inode number (`st_ino`).
+        size: The size in bytes after the change.
+        time_ns: The time of the change, in nanoseconds since the Unix epoch.
+        uid: The user whose process made the change, or None if the client did not report it.
+        host: The host of the client (mount, S3 gateway or application) that made the change.
+        cursor: A cursor that resumes the watch right after this change.
     """
 
     kind: str
@@ -39,10 +39,11 @@ class Change(NamedTuple):
 
 
 class Watch:
-    """Iterates over the changes of all clients, each once and in order.
+    """An iterator over the changes made by all clients, each delivered once and in order.
 
-    `Filesystem.watch` returns it. It follows its directory through renames, and ends after its
-    removal. After an OSError it goes on where it was. A forked child needs a watch of its own.
+    Returned by `Filesystem.watch`. It follows the directory across renames, and ends when the
+    directory is removed. After an OSError, it resumes where it left off. A forked child needs its
+    own watch.
     """
 
     def __init__(self, watcher: Watcher) -> None:
@@ -58,15 +59,15 @@ class Watch:
         return change
 
     def wait(self, timeout: float | None = None) -> Change | None:
-        """Return the next change, or None after the removal of the directory.
+        """Return the next change, or None once the directory has been removed.
 
         Raises:
-            TimeoutError: No change has come within `timeout` seconds.
+            TimeoutError: No change arrived within `timeout` seconds.
         """
         fields = self._watcher.next(math.inf if timeout is None else max(timeout, 0))
         return None if fields is None else Change(*fields)
 
     @property
     def cursor(self) -> str:
-        """Where this watch is. That moves on also while only other directories change."""
+        """The current position, which also advances when only other directories change."""
         return self._watcher.cursor()

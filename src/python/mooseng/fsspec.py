@@ -1,6 +1,6 @@
-"""The back end of fsspec for URLs such as `mooseng://sets/a.parquet`.
+"""The fsspec backend for URLs such as `mooseng://sets/a.parquet`.
 
-It uses none of fsspec's caches, because the client's own caches follow other clients' changes.
+It uses none of fsspec's caches, because the client's own caches track other clients' changes.
 """
 
 from __future__ import annotations
@@ -84,12 +84,12 @@ def _unpickle(cls: Any, arguments: Any, options: dict[str, Any], key: bytes | No
 class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
     """The files of one export, for fsspec. All instances with the same settings share a session.
 
-    The first call connects, and raises ConnectionError or TimeoutError if that fails. For a missing
-    or damaged credential the constructor raises ConnectionError already.
+    The first call connects, and raises ConnectionError or TimeoutError if that fails. If the
+    credential file is missing or damaged, the constructor itself raises ConnectionError.
 
     Args:
-        credential: The file of an export. The default is the value of MOOSENG_CREDENTIAL.
-        auto_mkdir: Whether a new file gets its missing parent directories, as zarr expects.
+        credential: Path of an export's credential file. Defaults to MOOSENG_CREDENTIAL.
+        auto_mkdir: Whether to create the missing parent directories of a new file, as zarr expects.
         cache_bytes, cached_inodes, leases: As for `mooseng.connect`.
     """
 
@@ -119,11 +119,11 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
 
     @property
     def transaction(self) -> Transaction:
-        """A context in which written files are replaced only when it ends without an error."""
+        """A context manager that commits the written files only if it exits without an error."""
         return Transaction(self)
 
     def start_transaction(self) -> Transaction:
-        """Begin a transaction, which `end_transaction` commits."""
+        """Start a transaction, which `end_transaction` commits."""
         transaction = self.transaction
         transaction.start()
         return transaction
@@ -138,7 +138,7 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
 
     @property
     def files(self) -> Filesystem:
-        """The same files with the methods of `mooseng.Filesystem`."""
+        """The same files as a `mooseng.Filesystem`."""
         if self._files._scope.is_closed:
             self._files = Filesystem(self._connection)
         return self._files
@@ -200,19 +200,19 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
     # would then silently lack files while the cluster does not answer.
 
     def exists(self, path: str, **kwargs: Any) -> bool:
-        """Return whether the path exists. Raise OSError if that is unknown."""
+        """Return whether the path exists. Raise OSError if undetermined."""
         return self.files.exists(self._strip_protocol(path))
 
     def lexists(self, path: str, **kwargs: Any) -> bool:
-        """Return whether the name exists, also as a broken symbolic link."""
+        """Return whether the path exists, even as a broken symbolic link."""
         return self._own_mode(self._strip_protocol(path)) is not None
 
     def isdir(self, path: str) -> bool:
-        """Return whether the path is a directory. Raise OSError if that is unknown."""
+        """Return whether the path is a directory. Raise OSError if undetermined."""
         return self._type(path) == "directory"
 
     def isfile(self, path: str) -> bool:
-        """Return whether the path is a regular file. Raise OSError if that is unknown."""
+        """Return whether the path is a regular file. Raise OSError if undetermined."""
         return self._type(path) == "file"
 
     def walk(
@@ -223,7 +223,7 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
         on_error: str | Callable[[OSError], None] | None = None,
         **kwargs: Any,
     ) -> Iterator[Any]:
-        """Walk a tree. Only missing and forbidden directories are ever omitted."""
+        """Walk a tree. Only directories that are missing or deny access are skipped."""
         on_error = self._raise_if_unknown if on_error in (None, "omit") else on_error
         yield from super().walk(path, maxdepth, topdown, on_error, **kwargs)
 
@@ -256,7 +256,7 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
         return datetime.datetime.fromtimestamp(time_ns / 10**9, datetime.timezone.utc)
 
     def modified(self, path: str) -> datetime.datetime:
-        """Return the time of the last change of the content."""
+        """Return the time at which the contents were last modified."""
         return datetime.datetime.fromtimestamp(self.info(path)["mtime"], datetime.timezone.utc)
 
     def _with_parents(self, path: str, make: Callable[[], T]) -> T:
@@ -359,7 +359,7 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
     def cat_file(
         self, path: str, start: int | None = None, end: int | None = None, **kwargs: Any
     ) -> bytes:
-        """Return the bytes of a file, or those of the slice `[start:end]`."""
+        """Return the contents of a file, or the byte range `[start:end]`."""
         return self.files.read_bytes(self._strip_protocol(path), start, end)
 
     def cat_ranges(
@@ -371,7 +371,7 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
         on_error: str = "return",
         **kwargs: Any,
     ) -> list[bytes | OSError]:
-        """Read many slices of files at the same time."""
+        """Read many byte ranges concurrently."""
         if not isinstance(paths, list):
             raise TypeError("cat_ranges takes a list of paths: use cat_file for one file")
         starts = starts if isinstance(starts, list) else [starts] * len(paths)
@@ -382,7 +382,7 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
     def cat(
         self, path: str | list[str], recursive: bool = False, on_error: str = "raise", **kwargs: Any
     ) -> Any:
-        """Return the bytes of one path. Read a list or a pattern at the same time, into a dict."""
+        """Return a file's contents. A list or a glob pattern is read concurrently into a dict."""
         paths = self.expand_path(path, recursive=recursive)
         start, end = kwargs.get("start"), kwargs.get("end")
         if not isinstance(path, list) and paths == [self._strip_protocol(path)]:
@@ -405,7 +405,7 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
         return found
 
     def pipe_file(self, path: str, value: Any, mode: str = "overwrite", **kwargs: Any) -> None:
-        """Replace a file with `value`, in one step. With `mode="create"` it must be new."""
+        """Atomically replace a file with `value`. With `mode="create"`, it must not exist."""
         with memoryview(value) as view, self._replacing(self._strip_protocol(path), mode) as file:
             file.write(value if isinstance(value, bytes) else view)
 
@@ -417,7 +417,7 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
         mode: str = "overwrite",
         **kwargs: Any,
     ) -> None:
-        """Replace a file with a local one, in one step. With `mode="create"` it must be new."""
+        """Atomically replace a file with a local one. With `mode="create"`, it must not exist."""
         path = self._strip_protocol(rpath)
         if os.path.isdir(lpath):
             return self.makedirs(path, exist_ok=mode != "create")
@@ -435,7 +435,7 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
                 target.close()
 
     def touch(self, path: str, truncate: bool = True, **kwargs: Any) -> None:
-        """Make an empty file. Without `truncate` an existing file only gets new times."""
+        """Create an empty file. Without `truncate`, only update an existing file's timestamps."""
         path = self._strip_protocol(path)
         if truncate:
             self.open(path, "wb").close()
@@ -443,11 +443,11 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
             self._with_parents(path, lambda: self.files.touch(path))
 
     def mkdir(self, path: str, create_parents: bool = True, **kwargs: Any) -> None:
-        """Make a directory that does not exist yet."""
+        """Create a directory, which must not exist yet."""
         (self.files.makedirs if create_parents else self.files.mkdir)(self._strip_protocol(path))
 
     def makedirs(self, path: str, exist_ok: bool = False) -> None:
-        """Make a directory, and those above it that are missing."""
+        """Create a directory and any missing parent directories."""
         self.files.makedirs(self._strip_protocol(path), exist_ok=exist_ok)
 
     def rmdir(self, path: str) -> None:
@@ -471,9 +471,9 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
     def rm(
         self, path: str | list[str], recursive: bool = False, maxdepth: int | None = None
     ) -> None:
-        """Remove files, and with `recursive` trees. Symbolic links are not followed.
+        """Remove files, or whole trees with `recursive`. Symbolic links are not followed.
 
-        With `maxdepth` the files below that depth stay, and so do their directories.
+        With `maxdepth`, deeper files and their parent directories are kept.
         """
         if maxdepth is not None and maxdepth < 1:
             raise ValueError("maxdepth must be at least 1")
@@ -507,7 +507,7 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
             self.files.rmdir(path)
 
     def cp_file(self, path1: str, path2: str, **kwargs: Any) -> None:
-        """Clone a file. For a directory, make an empty one."""
+        """Clone a file. For a directory, create an empty one."""
         source, target = self._strip_protocol([path1, path2])
         if self.info(source)["type"] == "directory":
             self.files.makedirs(target, exist_ok=True)
@@ -524,11 +524,11 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
     ) -> None:
         """Move files or trees. They move into `path2` if that is a directory.
 
-        The matches of a pattern keep their paths below their common directory, as with `cp`.
-        Directories of one name are merged. Within a volume each move is a rename.
+        Glob matches keep their paths relative to their common directory, as with `cp`.
+        Directories with the same name are merged. Within a volume, each move is a rename.
         """
         if maxdepth is not None:
-            raise ValueError("mv takes no maxdepth: name the files by a pattern")
+            raise ValueError("mv does not support maxdepth: select the files with a glob pattern")
         merges = True
         if isinstance(path2, list):
             pairs = list(zip(self._strip_protocol(path1), self._strip_protocol(path2), strict=True))
@@ -546,7 +546,7 @@ class MooseNGFileSystem(AbstractFileSystem, metaclass=_CachedByCredential):
         targets = {target for _, target in pairs}
         moved = {source for source, target in pairs if source != target}
         if len(targets) < len(pairs) or (not isinstance(path2, list) and targets & moved):
-            raise ValueError(f"{path2}: mv would give several files one name: name each target")
+            raise ValueError(f"{path2}: mv would give several files one name: specify each target")
         for source, target in pairs:
             # A missing source must not leave new directories behind.
             self.files.stat(source, follow_symlinks=False)
