@@ -7,15 +7,16 @@
 Name: mooseng
 Version: %{release_version}
 Release: 1
-Summary: POSIX filesystem over many machines
+Summary: Distributed POSIX filesystem
 License: Apache-2.0
 Requires(post): /usr/bin/systemd-sysusers
 Recommends: fuse3
 
 %description
-Masters replicate the namespace, chunkservers store the bytes of files as
-copies or erasure-coded, and applications use a FUSE mount. This package has
-both daemons, the mount and the administrator's command.
+MooseNG is a distributed POSIX filesystem. Masters replicate the metadata,
+chunkservers store file data with replication or erasure coding, and
+applications access it through a FUSE mount. This package contains both
+daemons, the FUSE client and the administration tool.
 
 %install
 cp -a %{tree}/. %{buildroot}

@@ -1,5 +1,5 @@
 apiVersion: v2
 name: mooseng-csi
-description: The CSI driver that keeps claims in a MooseNG cluster
+description: CSI driver that provisions persistent volumes in a MooseNG cluster
 version: 0.6.0
 kubeVersion: ">=1.27.0-0"

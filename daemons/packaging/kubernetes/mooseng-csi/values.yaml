@@ -1,25 +1,27 @@
-# The image of daemons/packaging/Containerfile, in a registry that the nodes reach.
+# The image built from daemons/packaging/Containerfile, in a registry that the nodes can pull from.
 image:
   repository: mooseng
   tag: latest
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# A Secret in this namespace. Its key `credential` holds the file of `mooseng export create --manage`.
-# The chart mooseng makes it.
+# Name of a Secret in this namespace whose `credential` key holds the file written by
+# `mooseng export create --manage`. The mooseng chart creates this Secret.
 secret: mooseng-csi
 
 driverName: csi.mooseng
 kubeletDir: /var/lib/kubelet
 
-# Without a name the chart makes no class. The VolumeSnapshotClass gets the same name, if Kubernetes has its CRD.
+# If the name is empty, the chart creates no StorageClass. A VolumeSnapshotClass with the same name is created if its
+# CRD is installed.
 storageClass:
   name: mooseng
   default: false
   reclaimPolicy: Delete
-  # For example cache_size=10Gi for a cache on each node's disk, and allow_idmap for pods with `hostUsers: false`.
+  # For example, cache_size=10Gi for a disk cache on each node, or allow_idmap for pods with `hostUsers: false`.
   mountOptions: []
-  # class, history, mode, owner, bytesPerInode, callsPerSecond, readPerSecond and writePerSecond, each in quotes.
+  # Valid parameters: class, history, mode, owner, bytesPerInode, callsPerSecond, readPerSecond and writePerSecond.
+  # Quote every value.
   parameters: {}
 
 controller:
@@ -33,24 +35,25 @@ controller:
 node:
   resources:
     requests: {cpu: 10m, memory: 32Mi}
-  # This selector also places the pods of the mounts.
+  # This selector also applies to the `mounts` pods.
   nodeSelector: {kubernetes.io/os: linux}
   podAnnotations: {}
-  # A directory of the nodes for the caches of mounts with the option cache_size. The default lies in kubeletDir.
+  # Host directory for the disk caches of mounts that use the cache_size option. The default is under kubeletDir.
   cacheDir: ""
 
 mounts:
-  # One pod has all mounts of its node, so a memory limit would end them all. An upgrade needs room for a second pod.
+  # One pod runs all mounts on its node, so hitting a memory limit would kill them all. During an upgrade, the node
+  # needs capacity for a second pod.
   resources:
     requests: {cpu: 50m, memory: 256Mi}
-  # How long a deleted pod may go on serving the mounts that no other pod takes over.
+  # How long a deleted pod may keep serving mounts that no other pod has taken over.
   terminationGracePeriodSeconds: 86400
   podAnnotations: {}
 
 monitoring:
-  # The `node` pods serve the metrics of their mounts, and a ServiceMonitor names them to the Prometheus Operator.
+  # Serve mount metrics from the `node` pods, and create a ServiceMonitor for the Prometheus Operator.
   enabled: false
-  # The labels by which your Prometheus selects it.
+  # Labels that your Prometheus uses to select the ServiceMonitor.
   labels: {}
 
 sidecars:

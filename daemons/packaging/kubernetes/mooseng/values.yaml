@@ -1,18 +1,18 @@
-# The image of daemons/packaging/Containerfile, in a registry that the nodes reach.
+# The image built from daemons/packaging/Containerfile, in a registry that the nodes can pull from.
 image:
   repository: mooseng
   tag: latest
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# How files are stored: 1+1 is two copies. Only the first installation reads this value.
+# Redundancy of file data: 1+1 means 2 replicas. Used only on the first installation.
 layout: 1+1
 
 master:
   # Run `mooseng master remove` before you lower this number.
   replicas: 3
-  # The claim of each pod; without a class it has Kubernetes' default one. An upgrade can raise the size if the class
-  # allows expansion, and cannot change the class.
+  # Each pod's PersistentVolumeClaim. An empty storageClass selects the default StorageClass. An upgrade can increase
+  # the size if the class allows volume expansion, but cannot change the class.
   size: 10Gi
   storageClass: ""
   resources:
@@ -23,12 +23,12 @@ master:
   serviceAnnotations: {}
 
 chunkserver:
-  # A layout k+m needs k+m+1 servers, so that writes go on while one restarts.
+  # A k+m layout needs k+m+1 chunkservers, so that writes can continue while one restarts.
   # Run `mooseng chunkserver drain` before you lower this number.
   replicas: 3
   size: 100Gi
   storageClass: ""
-  # Further claims of each pod, such as [{name: second, size: 100Gi, storageClass: local}].
+  # Additional PersistentVolumeClaims for each pod, such as [{name: second, size: 100Gi, storageClass: local}].
   extraDisks: []
   resources:
     requests: {cpu: 100m, memory: 256Mi}
@@ -37,8 +37,8 @@ chunkserver:
   podAnnotations: {}
   serviceAnnotations: {}
 
-# The label of the nodes that names their zones, such as topology.kubernetes.io/zone. The pods and the copies of each file
-# are then spread over the zones. The zone takes the place of any chunkserver's labels in `config`.
+# The node label that identifies a node's zone, such as topology.kubernetes.io/zone. If set, the pods and each file's
+# replicas are spread across zones. The zone overrides any chunkserver labels in `config`.
 zoneLabel: ""
 
 # With `required`, two masters or two chunkservers never share a node. With `preferred` they may, and can fail together.
@@ -46,57 +46,61 @@ antiAffinity: preferred
 topologyKey: kubernetes.io/hostname
 priorityClassName: ""
 
-# The pause after each pod of an upgrade. It should outlast the DNS caches, which still have the pod's old address.
+# Delay after each pod during a rolling upgrade. It should be long enough for the pod's old address to expire from
+# DNS caches.
 minReadySeconds: 30
 clusterDomain: cluster.local
 
-# The Secret that gets the credential for the chart mooseng-csi.
+# Name of the Secret in which the credential for the mooseng-csi chart is stored.
 driverSecret: mooseng-csi
 
-# The text of mooseng.toml for all daemons, such as a section [limits] or [log].
+# Contents of mooseng.toml for all daemons, such as a [limits] or [log] section.
 config: ""
 
-# Backups of the masters. `mooseng status` warns until there is one.
+# Metadata backups. `mooseng status` shows a warning until the first backup exists.
 backup:
-  # The target: a claim of this namespace that is not stored in MooseNG, or s3://BUCKET/PREFIX.
+  # Destination: either `claim`, a PersistentVolumeClaim in this namespace that is not stored in MooseNG, or `store`,
+  # a repository at s3://BUCKET/PREFIX.
   claim: ""
   store: ""
-  # A Secret whose key `key` has the file of `mooseng key`, which encrypts. A store needs it, and also the keys
-  # AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL or AWS_REGION.
+  # Name of a Secret whose `key` entry holds the encryption key file written by `mooseng key`. Required with `store`,
+  # in which case the Secret must also contain AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and either
+  # AWS_ENDPOINT_URL or AWS_REGION.
   secret: ""
   schedule: "17 * * * *"
-  # How many backups stay.
+  # Number of backups to keep.
   last: 24
-  # How long the chunkservers keep removed bytes for the backups. It should cover two runs of the schedule.
+  # How long the chunkservers retain deleted data for the backups. It should cover two scheduled runs.
   keep: 3h
   podAnnotations: {}
 
-# Copies of the files of all claims, by `mooseng send`. The first three values are as in `backup`; the Secret is needed.
+# Off-site backups of the files in all claims, using `mooseng send`. `claim`, `store` and `secret` work as in `backup`,
+# but `secret` is always required.
 copies:
   claim: ""
   store: ""
   secret: ""
   schedule: "37 * * * *"
-  # Flags of `mooseng prune`, such as "--hourly 24 --daily 14". Without any, all copies stay.
+  # Retention flags for `mooseng prune`, such as "--hourly 24 --daily 14". If empty, all backups are kept.
   prune: ""
   podAnnotations: {}
 
-# After the loss of masters' volumes. Read the guide first, and empty these values afterwards.
+# Disaster recovery after masters have lost their volumes. Read the guide first, and clear these values afterwards.
 recovery:
-  # The pod of the master that goes on alone, and the lost masters as `mooseng status` names them, such as [m1, m2].
+  # To force quorum: the surviving master's pod, and the lost masters as `mooseng status` lists them, such as [m1, m2].
   survivor: ""
   lost: []
-  # The name of the backup to restore from the target of `backup`, or `newest`.
+  # Name of the metadata backup to restore from the destination set in `backup`, or `newest`.
   backup: ""
-  # The epoch of the restored cluster. Give it only if a chunkserver's log asks for one.
+  # The epoch of the restored cluster. Set it only if a chunkserver's log asks for one.
   epoch: ""
 
 s3:
-  # The number of gateways. They serve the volume /s3 at the Service RELEASE-s3, port 9426.
+  # Number of S3 gateways. They serve the volume /s3 through the Service RELEASE-s3 on port 9426.
   replicas: 0
-  # The user and group of all requests. Only the first installation with a gateway reads this value.
+  # The user and group that all requests run as. Used only when a gateway is first installed.
   owner: "1000:1000"
-  # Further flags of `mooseng s3 serve`, such as [--domain=s3.example.com].
+  # Additional flags for `mooseng s3 serve`, such as [--domain=s3.example.com].
   args: []
   serviceType: ClusterIP
   resources:
@@ -107,7 +111,7 @@ s3:
   serviceAnnotations: {}
 
 monitoring:
-  # A ServiceMonitor and a PrometheusRule with the alerts, for the Prometheus Operator.
+  # Create a ServiceMonitor and a PrometheusRule with the alerts, for the Prometheus Operator.
   enabled: false
-  # The labels by which your Prometheus selects them.
+  # Labels that your Prometheus uses to select these resources.
   labels: {}
