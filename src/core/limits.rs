@@ -95,23 +95,23 @@ pub struct Limits {
     /// Normally [`RULES`]. A simulated upgrade sets 0 for the masters that behave like version
     /// 0.1.0, which ignores the number of a command.
     pub rules_known: u32,
-    /// Leader heartbeat interval.
+    /// Interval between the leader's heartbeats to the other masters.
     pub heartbeat: Duration,
-    /// Election timeout, lower end.
+    /// Lower bound of the election timeout.
     pub election_min: Duration,
-    /// Election timeout, upper end.
+    /// Upper bound of the election timeout.
     pub election_max: Duration,
-    /// Whether the leader answers reads by its lease (invariant L1). Otherwise it asks a majority
-    /// for each, which is right even if its clock stands still, as that of a virtual machine does
-    /// while its host stops it.
+    /// Whether the leader serves reads under its lease (invariant L1). If off, the leader confirms
+    /// each read with a quorum. That is safe even if its clock stops, as a virtual machine's clock
+    /// does while the host pauses it.
     pub leader_lease: bool,
-    /// Deadline of one append call between masters.
+    /// Timeout for one log append request between masters.
     pub append_deadline: Duration,
-    /// A master whose wall clock is further than this from the masters' median should not lead
-    /// (invariant B3).
+    /// Maximum clock skew. A master whose wall clock differs from the masters' median by more than
+    /// this should not be the leader (invariant B3).
     pub clock_off_max: Duration,
-    /// Time between two checks of the cluster's health by a master. With 0 there are no events,
-    /// samples and metrics of the cluster.
+    /// Interval between a master's cluster health checks. 0 disables events, samples and
+    /// cluster-wide metrics.
     pub check_period: Duration,
     /// For so long after a jump of its clock the leader thins out no snapshots.
     pub clock_doubt: Duration,
@@ -124,28 +124,30 @@ pub struct Limits {
     pub log_cache_bytes: usize,
     /// Size of a write-ahead log segment.
     pub wal_segment_bytes: u64,
-    /// Size of the overlay at which a checkpoint begins. The overlay holds applied changes until a
-    /// checkpoint has them.
+    /// Overlay size at which a master starts a checkpoint. The overlay holds applied metadata
+    /// changes in memory until a checkpoint writes them to disk.
     pub overlay_bytes_checkpoint: usize,
-    /// Size of the overlay at which proposals wait for the checkpoint.
+    /// Maximum size of the overlay, which holds metadata changes until the next checkpoint. At this
+    /// size, new changes wait for the checkpoint.
     pub overlay_bytes_max: usize,
-    /// Size of the cache of a master's tables. If this is not set, `mooseng-master` takes a
-    /// sixteenth of its machine's or container's memory if that is more, and 4 GiB at most.
+    /// Cache size of a master's metadata database. If this is not set, `mooseng-master` uses the
+    /// default or 1/16 of the machine's or container's memory, whichever is larger, up to 4 GiB.
     pub redb_cache_bytes: usize,
-    /// The table file is written anew when it is larger than four times its rows plus this.
+    /// A master rewrites its metadata database when the file exceeds four times the size of its
+    /// rows by more than this.
     pub table_slack_bytes: u64,
-    /// Log entries kept after a checkpoint, for followers that lag.
+    /// Number of log entries kept after a checkpoint, so that lagging followers can catch up.
     pub log_entries_kept: u64,
     /// Bytes of snapshot rows in one call between masters. Only the last row of a call may exceed
     /// this.
     pub snapshot_piece_bytes: usize,
-    /// A session whose client is silent for this long is ended by a committed command.
+    /// A session expires when its client has been unreachable for this long.
     pub session_ttl: Duration,
-    /// Longest wait of a client's Watch at the leader, and so the time from one sign of life of an
-    /// idle client to the next. To a master that does not know Watch, the client sends keepalives
-    /// at this interval.
+    /// Keepalive interval of an idle client: the longest time that its long poll (the Watch
+    /// request) waits at the leader. If the master is too old to support Watch, the client sends
+    /// plain keepalives at this interval.
     pub keepalive: Duration,
-    /// How long a client retries one operation before it fails with EIO.
+    /// How long a client retries an operation before the operation fails with EIO.
     pub operation_deadline: Duration,
     /// First pause between retries; it doubles up to `retry_pause_max`.
     pub retry_pause: Duration,
@@ -167,39 +169,41 @@ pub struct Limits {
     /// Extents freed by one purge command.
     pub purge_extents: u32,
     // Chunks
-    /// Logical size at which a client seals its chunk and opens another; at most CHUNK_BYTES_MAX.
+    /// Logical size at which a client seals a chunk and opens a new one; at most CHUNK_BYTES_MAX.
     pub chunk_bytes: usize,
-    /// Chunkserver heartbeat interval.
+    /// Interval between a chunkserver's heartbeats.
     pub server_heartbeat: Duration,
-    /// A chunkserver that is silent for this long gets no new chunks.
+    /// A chunkserver that has been unreachable for this long gets no new chunks.
     pub server_suspect: Duration,
-    /// A chunkserver that is silent for this long is declared dead, and repair of its chunks
-    /// begins.
+    /// A chunkserver that has been unreachable for this long is declared dead, and the cluster
+    /// starts to repair its chunks.
     pub server_dead: Duration,
-    /// Deadline of one append or sync call to a chunkserver.
+    /// Timeout for one append or sync request to a chunkserver.
     pub chunk_write_deadline: Duration,
-    /// Deadline of one read call, after which the client asks another replica.
+    /// Timeout for one read request to a chunkserver. After it, the client tries another replica.
     pub chunk_read_deadline: Duration,
     /// Garbage in a chunk at which the leader turns its dead ranges into holes. While a chunkserver
     /// is nearly full, one block of garbage is enough.
     pub punch_garbage_bytes: u64,
-    /// Replicas that the leader has each chunkserver rebuild at the same time. Twice as many copies
-    /// go into each region beside them.
+    /// Maximum number of replicas that the leader rebuilds concurrently on each chunkserver. In
+    /// addition, up to twice this many remote replicas are transferred into each region
+    /// concurrently.
     pub repairs_at_once: usize,
-    /// A client seals a chunk after this time if its class has copies in other regions.
+    /// If a chunk's storage class has remote replicas, the client seals the chunk after this time.
     pub copy_seal: Duration,
-    /// How long the trash keeps a removed name. With 0 it keeps none, and a new cluster begins
-    /// without a trash.
+    /// How long deleted files stay in the trash. With 0, the trash keeps nothing, and a new cluster
+    /// starts with the trash disabled.
     pub trash_time: Duration,
     /// Longest time for which an administrator can lock a snapshot.
     pub snapshot_lock_max: Duration,
-    /// A chunk that wastes a tenth of its space is compacted when it has not changed for this long.
+    /// A chunk that wastes a tenth of its space is compacted once it has been unchanged for this
+    /// long.
     pub compact_after: Duration,
-    /// Age at which the small files and the ends of files in a class of k+m are coded. Mounts store
-    /// them as copies.
+    /// Age at which small files and file tails in an erasure-coded storage class are encoded.
+    /// Clients initially store them as full replicas.
     pub code_after: Duration,
-    /// Most bytes that a client sends in one append call. A chunkserver takes the appends of
-    /// clients with any setting.
+    /// Maximum amount of data that a client sends in one append request. Chunkservers accept
+    /// appends regardless of the client's setting.
     pub append_bytes_max: usize,
     /// Requests that may wait for one disk of a chunkserver; more are refused as busy.
     pub store_queue_max: usize,
@@ -221,13 +225,14 @@ pub struct Limits {
     /// How far the length in a replica's header may lag behind the durable length. After a restart
     /// the store checks the blocks beyond the recorded length.
     pub recorded_lag_bytes: u64,
-    /// How fast a chunkserver scrubs each disk, and a master its tables, bytes per second.
+    /// Scrub rate in bytes per second, for each disk of a chunkserver and for a master's metadata
+    /// database.
     pub scrub_bytes_per_second: u64,
-    /// Shortest time from the beginning of one such scrub to the next.
+    /// Minimum time between the starts of two scrubs of a disk or metadata database.
     pub scrub_period: Duration,
-    /// Time between two probes of each disk of a chunkserver. A probe writes and syncs one block,
-    /// with the scrub's progress. With 0 a disk's fault shows only when a client meets it, and each
-    /// start begins a new scrub.
+    /// Interval between health probes of each chunkserver disk. A probe writes and syncs one block,
+    /// which also records the scrub's progress. With 0, a disk fault is detected only when a client
+    /// hits it, and the scrub starts over at each restart.
     pub probe_period: Duration,
     /// Replicas in one page of a chunkserver's report.
     pub report_page: usize,
@@ -236,43 +241,47 @@ pub struct Limits {
     /// Rebuilds that one chunkserver runs at the same time.
     pub rebuilds_at_once: usize,
     // Client
-    /// How long the kernel and the client may use cached attributes and entries that the mount does
-    /// not share. With 0 they cache none, and the mount takes no shares.
+    /// How long the kernel and the client may cache attributes and directory entries that no read
+    /// lease covers. 0 disables this caching, and the client takes no read leases.
     pub attr_ttl: Duration,
-    /// Most dirty bytes of one mount. While there are more, writes wait.
+    /// Maximum amount of dirty data in one client. Above this limit, writes block.
     pub dirty_bytes_max: usize,
-    /// Dirty bytes of one inode at which a flush begins.
+    /// Amount of dirty data in one file at which write-back starts.
     pub flush_bytes: usize,
-    /// Age at which dirty data is flushed.
+    /// Age at which dirty data is written back.
     pub dirty_age_max: Duration,
-    /// Bytes read ahead for each chunkserver beyond two.
+    /// Amount of readahead for each chunkserver beyond the first two.
     pub readahead_bytes: usize,
-    /// Bytes of file data that a client keeps in its cache.
+    /// Size of a client's file data cache.
     pub data_cache_bytes: usize,
     /// Number of chunks whose servers a client remembers.
     pub chunks_known_max: usize,
     /// When the results of one call reach this many bytes, the leader answers no further queries of
     /// that call.
     pub query_reply_bytes: usize,
-    /// Inodes whose attributes a client keeps. If this is not set, the programs keep one for each 48 KiB
-    /// of their machine's or container's memory if that is more, and 4,194,304 at most.
+    /// Maximum number of inodes whose attributes a client caches. If this is not set, the client
+    /// uses the default or one inode per 48 KiB of the machine's or container's memory, whichever
+    /// is larger, up to 4,194,304.
     pub inodes_cached_max: usize,
-    /// Most inodes that a client holds, so that it need not wait for the masters. With 0 it holds
-    /// none, and waits for them at each change.
+    /// Maximum number of inodes on which a client holds a write lease, which lets it make changes
+    /// without waiting for the masters. With 0, the client takes no write leases, and every change
+    /// waits for the masters.
     pub inodes_held_max: usize,
-    /// Most jobs whose load a client tells the leader, for `mooseng top`. With 0 it names no user,
-    /// job or volume.
+    /// Maximum number of jobs whose load a client reports to the leader for `mooseng top`. With 0,
+    /// the client reports no users, jobs or volumes.
     pub jobs_reported_max: usize,
-    /// Most records of shares in the leader's memory. A record covers 64 consecutive inodes of one
-    /// mount, and takes about 100 bytes. With 0 a leader grants no shares, and a mount takes none.
+    /// Maximum number of read lease records in the leader's memory. A record covers 64 consecutive
+    /// inodes for one client and takes about 100 bytes. With 0, a leader grants no read leases, and
+    /// a client takes none.
     pub share_blocks_max: usize,
     // Wire
     /// Requests under way on one connection.
     pub requests_in_flight_max: usize,
-    /// Threads that carry a process's connections, and most connections of one stream to one server,
-    /// up to 8. If this is not set, the programs take half as many as there are cores. With 0 a master uses only its main thread.
+    /// Number of network threads in a process. This also limits the parallel connections of one
+    /// stream to one server, up to 8. If this is not set, half the number of CPU cores is used.
+    /// With 0, a master uses only its main thread.
     pub network_threads: usize,
-    /// Connections that one server accepts.
+    /// Maximum number of connections that a server accepts.
     pub connections_max: usize,
     /// Most bytes of long requests that a server holds in memory. Further long requests wait in
     /// their sockets. A request counts from its first byte until its reply; an append counts only
@@ -295,23 +304,24 @@ pub struct Limits {
     pub handler_grace: Duration,
     /// A stopping server gives its handlers this long to finish.
     pub drain_max: Duration,
-    /// Whether two processes on one machine go on over a Unix socket after their TLS handshake.
+    /// Whether two processes on the same machine switch to a Unix socket after the TLS handshake.
     pub local_sockets: bool,
-    /// Whether a master takes every connection of root or its own user on its machine for an
-    /// administrator's, without proof that the caller can read its directory. A port forwarder then
-    /// lends these rights to all its callers.
+    /// Whether a master grants administrator access to every local connection from root or its own
+    /// user, without proof that the caller can read its data directory. If this is on, a local port
+    /// forwarder passes that access on to all its callers.
     pub trust_local_users: bool,
-    /// Whether the leader warns of each master's directory and each disk that is not encrypted.
+    /// Whether the leader warns about each unencrypted master data directory and chunkserver disk.
     pub require_encryption: bool,
     /// Whether the Helm chart runs the masters. Remedies then name its values, and the leader warns
     /// until there is a backup.
     pub is_in_chart: bool,
-    /// Whether log, snapshots and copies are compressed on their way to and from other regions.
+    /// Whether the log, Raft snapshots and remote replicas are compressed in transit between
+    /// regions.
     pub compression: bool,
 
     // Identity
-    /// The leader draws a new ticket key at this interval. A ticket is good for at most twice as
-    /// long.
+    /// Interval at which the leader generates a new key for signing chunkserver access tickets. A
+    /// ticket is valid for at most twice this long.
     pub ticket_period: Duration,
     /// A process asks the masters for their roster at this interval.
     pub vouch_period: Duration,

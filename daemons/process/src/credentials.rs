@@ -36,7 +36,8 @@ pub fn joining(
         words.iter().partition(|word| is_token(word));
     let mistyped = || {
         Fail::usage(
-            "the token has a wrong or missing letter: copy the whole word that `mooseng token` prints",
+            "the join token is incomplete or mistyped: copy the whole token that `mooseng token` \
+             prints",
         )
     };
     let word = tokens.first().copied().or(config.cluster.token.as_ref());
@@ -52,7 +53,7 @@ pub fn joining(
 
 /// The place of a credential file, which need not exist. Symbolic links are followed.
 pub fn place(path: &Path) -> Result<Place, Fail> {
-    let failed = |error| Fail::new(format!("{}: {error}; name a credential file", path.display()));
+    let failed = |error| Fail::new(format!("{}: {error}; specify a credential file", path.display()));
     Place::at(path).map_err(failed)
 }
 
@@ -61,7 +62,7 @@ pub fn load(path: &Path) -> Result<(Place, Credential), Fail> {
     let place = place(path)?;
     let missing = || {
         Fail::new(format!(
-            "{}: there is no such credential file; `mooseng export create` writes one",
+            "{}: no such credential file; create one with `mooseng export create`",
             path.display()
         ))
     };
@@ -101,7 +102,7 @@ pub fn leave(credential: &Credential) -> Result<String, Fail> {
 /// This user's directory of credentials.
 pub fn shelf() -> Result<Shelf, Fail> {
     Shelf::of_user().ok_or_else(|| {
-        Fail::new("this user has no directory for credentials: name one in MOOSENG_CREDENTIALS")
+        Fail::new("this user has no credentials directory: set MOOSENG_CREDENTIALS")
     })
 }
 

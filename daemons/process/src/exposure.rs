@@ -6,11 +6,11 @@ use mooseng_core::trust::{Stage, Trust};
 pub fn warn_if_open(trust: &Trust) {
     let (state, command) = match trust.stage() {
         _ if trust.is_enforced() => return,
-        Stage::Member => ("still takes calls in clear", "enforce"),
-        _ => ("has no identity yet", "create"),
+        Stage::Member => ("still accepts plaintext requests", "enforce"),
+        _ => ("has no certificate authority yet", "create"),
     };
     tracing::warn!(
-        "the cluster {state}, so every process that reaches it can read and change everything: \
+        "the cluster {state}, so any process that can reach it can read and modify everything: \
          run `mooseng ca {command}`"
     );
 }

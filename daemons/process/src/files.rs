@@ -14,15 +14,15 @@ pub fn raise_limit(wanted: usize) {
     let allowed = match setrlimit(Resource::Nofile, raised) {
         Ok(()) => now.maximum,
         Err(error) => {
-            tracing::warn!(%error, "cannot raise the limit of open files");
+            tracing::warn!(%error, "cannot raise the open file limit");
             now.current
         }
     };
     let wanted = (wanted + SPARE) as u64;
     if let Some(allowed) = allowed.filter(|allowed| *allowed < wanted) {
         tracing::warn!(
-            "the limit of open files is {allowed}, and this process may need {wanted}: requests wait while the \
-             limit is reached; raise it (LimitNOFILE= in a systemd unit, ulimit -Hn in a shell)"
+            "the open file limit is {allowed}, but this process may need {wanted}, and requests \
+             stall at the limit; raise it (LimitNOFILE= in a systemd unit, ulimit -Hn in a shell)"
         );
     }
 }

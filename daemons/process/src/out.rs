@@ -23,7 +23,8 @@ pub fn warn_of_silent(what: &str, hosts: &[String]) {
     if !hosts.is_empty() {
         let hosts = plain(&hosts.join(", "));
         eprintln!(
-            "mooseng: the {what} may lack the last seconds of these mounts, which are old, busy or gone: {hosts}"
+            "mooseng: the {what} may be missing the last few seconds of writes from these \
+             clients, which are outdated, busy or unreachable: {hosts}"
         );
     }
 }

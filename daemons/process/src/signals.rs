@@ -45,11 +45,11 @@ pub fn reopen_log_at_hangup(file: Option<&Path>, mut log: Log) -> Result<(), Fai
         while hangups.recv().await.is_some() {
             let apply = |config: Config| logging::start(&config.log).map(|()| log = config.log);
             match Config::load(file.as_deref()).and_then(apply) {
-                Ok(()) => tracing::info!("SIGHUP received: the log is reopened"),
+                Ok(()) => tracing::info!("SIGHUP received: reopened the log"),
                 Err(fail) => {
                     // logrotate has moved the file away all the same.
                     _ = logging::start(&log);
-                    tracing::error!("SIGHUP received, but the log keeps its settings: {fail}");
+                    tracing::error!("SIGHUP received, but the log settings were not reloaded: {fail}");
                 }
             }
         }
@@ -77,7 +77,7 @@ fn absolute(file: &Path) -> PathBuf {
 }
 
 fn catch(kind: SignalKind) -> Result<Signal, Fail> {
-    signal(kind).map_err(|e| Fail::new(format!("cannot catch signals: {e}")))
+    signal(kind).map_err(|e| Fail::new(format!("cannot install signal handlers: {e}")))
 }
 
 /// Tells systemd that the daemon serves, if a unit of `Type=notify` has started it.
@@ -89,6 +89,6 @@ pub fn notify_ready() {
     };
     let sent = address.and_then(|to| UnixDatagram::unbound()?.send_to_addr(b"READY=1", &to));
     if let Err(error) = sent {
-        tracing::warn!(%error, "cannot tell systemd that the daemon has started");
+        tracing::warn!(%error, "cannot notify systemd that the daemon started");
     }
 }

@@ -154,7 +154,7 @@ pub fn owner(text: &str) -> Result<Owner, Fail> {
     let (uid, gid) = text.split_once(':').unwrap_or((text, text));
     let both = uid.trim().parse().ok().zip(gid.trim().parse().ok());
     let malformed = || {
-        Fail::usage(format!("`{text}` is no user and group: give their numbers, such as 1000:1000"))
+        Fail::usage(format!("`{text}` is not a valid UID:GID: specify numeric IDs, such as 1000:1000"))
     };
     both.map(|(uid, gid)| Owner { uid, gid }).ok_or_else(malformed)
 }
@@ -171,7 +171,7 @@ pub fn user(text: &str) -> Result<(u32, Option<u32>), Fail> {
     let found =
         known.map(|it| (it.uid.as_raw(), Some(it.gid.as_raw()))).or(number.map(|uid| (uid, None)));
     found
-        .ok_or_else(|| Fail::usage(format!("this machine knows no user {text:?}: give its number")))
+        .ok_or_else(|| Fail::usage(format!("user {text:?} does not exist on this machine: specify a numeric UID")))
 }
 
 /// The id of a group that is given by its name or number.
@@ -182,7 +182,7 @@ pub fn group(text: &str) -> Result<u32, Fail> {
         .ok()
         .or_else(|| Some(nix::unistd::Group::from_name(text.trim()).ok()??.gid.as_raw()));
     found.ok_or_else(|| {
-        Fail::usage(format!("this machine knows no group {text:?}: give its number"))
+        Fail::usage(format!("group {text:?} does not exist on this machine: specify a numeric GID"))
     })
 }
 

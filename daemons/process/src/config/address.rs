@@ -43,7 +43,8 @@ pub fn advertised(text: &str, port: u16) -> Result<String, Fail> {
     let all = text.split(',').map(|one| parse(one, port)).collect::<Result<Vec<_>, _>>()?;
     if let Some(any) = all.iter().find(|one| ip_of(one).is_some_and(|ip| ip.is_unspecified())) {
         return Err(Fail::usage(format!(
-            "other machines cannot dial {any}: advertise addresses of this machine, or none"
+            "other machines cannot connect to {any}: advertise this machine's own addresses, or \
+             leave the setting out"
         )));
     }
     if !are_bounded(&all) {
@@ -58,7 +59,7 @@ pub fn advertised(text: &str, port: u16) -> Result<String, Fail> {
 fn server_address(text: &str, port: u16) -> Result<String, Fail> {
     let address = parse(text, port)?;
     if address.ends_with(":0") {
-        return Err(refuse(text, "no server can listen at port 0"));
+        return Err(refuse(text, "a server cannot listen on port 0"));
     }
     Ok(address)
 }
@@ -87,7 +88,7 @@ pub fn grpc_of(text: &str) -> Result<String, Fail> {
     let host = address.rsplit_once(':').map_or("", |(host, _)| host);
     match port_of(&address).checked_add(1) {
         Some(next) => Ok(format!("{host}:{next}")),
-        None => Err(refuse(text, "no port is left for the gRPC service, which needs the next one")),
+        None => Err(refuse(text, "the gRPC service needs the next port, and there is none")),
     }
 }
 
@@ -104,7 +105,7 @@ fn split(text: &str) -> Result<(String, Option<&str>), String> {
         let (host, rest) = rest.split_once(']').ok_or("`]` is missing")?;
         let port = match rest {
             "" => None,
-            _ => Some(rest.strip_prefix(':').ok_or("only `:` and a port follow `]`")?),
+            _ => Some(rest.strip_prefix(':').ok_or("only `:` and a port may follow `]`")?),
         };
         return Ok((format!("[{}]", ipv6(host)?), port));
     }
@@ -138,7 +139,7 @@ fn ipv6(text: &str) -> Result<String, String> {
     };
     match zone {
         Some(zone) if zone.parse::<u32>().is_err() => Err(format!(
-            "write the number of the network interface instead of `{zone}` (`ip link` shows it)"
+            "use the number of the network interface instead of `{zone}` (see `ip link`)"
         )),
         Some(zone) => Ok(format!("{address}%{zone}")),
         None => Ok(address.to_string()),
@@ -231,7 +232,7 @@ mod tests {
             ("müller", "a host name cannot contain 'ü'"),
             ("a..b", "this is not a valid host name"),
             ("[::1", "`]` is missing"),
-            ("[::1]9420", "only `:` and a port follow `]`"),
+            ("[::1]9420", "only `:` and a port may follow `]`"),
             ("[10.0.0.1]:1", "`10.0.0.1` is not an IPv6 address"),
             ("a:b:c", "`a:b:c` is not an IPv6 address"),
             ("fe80::1%eth0", "the number of the network interface instead of `eth0`"),
@@ -252,7 +253,7 @@ mod tests {
         );
         assert_eq!(masters::<&str>(&[]).unwrap(), [""; 0]);
         let refused = masters(&["a,b:0"]).unwrap_err().to_string();
-        assert!(refused.contains("no server can listen at port 0"), "{refused}");
+        assert!(refused.contains("a server cannot listen on port 0"), "{refused}");
         assert_eq!(parse("a:0", 5).unwrap(), "a:0", "a listener may take any free port");
     }
 

@@ -134,12 +134,12 @@ impl LimitsConfig {
         limits.fit();
         limits.check().map_err(|rule| {
             Fail::usage(format!(
-                "[limits] breaks this condition: {rule}; change the settings so that it holds"
+                "[limits] violates the constraint {rule}; change the settings to satisfy it"
             ))
         })?;
         for (name, set, used) in self.overruled(limits) {
             let line = format!(
-                "[limits] {name} = {set} is outside of the range that works: {used} is used"
+                "[limits] {name} = {set} is out of range: using {used} instead"
             );
             if tracing::dispatcher::has_been_set() {
                 tracing::warn!("{line}");

@@ -40,19 +40,20 @@ pub struct Config {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cluster {
-    /// 32 hexadecimal digits; the program refuses any other cluster.
+    /// Cluster ID, as 32 hexadecimal digits. The program refuses to connect to any other cluster.
     pub id: Option<String>,
     /// Addresses of the masters, each as `HOST` or `HOST:PORT`.
     pub masters: Vec<String>,
-    /// The token with which a new master or chunkserver joins. Unlike `--join`, it does not show in
-    /// the list of processes.
+    /// Join token for a new master or chunkserver. Unlike `--join`, this setting is not visible in
+    /// the process list.
     pub token: Option<String>,
-    /// The credential file of a mount, an administrator or a reader.
+    /// Path of the credential file: a client, administrator or read-only credential.
     pub credential: Option<PathBuf>,
-    /// The key of a master that has gone on alone or was restored, as `mooseng-master --alone` or
-    /// `mooseng restore` prints it.
+    /// Identity key of the master to follow after a forced quorum or a restore, as printed by
+    /// `mooseng-master --alone` or `mooseng restore`.
     pub survivor: String,
-    /// `true` accepts credentials, also those in data directories, that other users can read.
+    /// If `true`, accept credential files that other users can read, including those in data
+    /// directories.
     pub readable_credentials: bool,
 }
 
@@ -60,44 +61,46 @@ pub struct Cluster {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Node {
-    /// Address to listen at. The default is port 9420 for a master and 9422 for a chunkserver: of
-    /// all addresses if the cluster refuses strangers, otherwise of 127.0.0.1.
+    /// Address to listen on. The default port is 9420 for a master and 9422 for a chunkserver. By
+    /// default, the daemon listens on all addresses if the cluster rejects unauthenticated clients,
+    /// and otherwise only on 127.0.0.1.
     pub listen: Option<String>,
-    /// Addresses by which others reach this node, separated by commas; those at which it listens if
-    /// absent.
+    /// Comma-separated addresses that other machines use to reach this node. Defaults to the
+    /// addresses that it listens on.
     pub advertise: Option<String>,
-    /// Address of a master's gRPC service; at the port after `listen` if absent.
+    /// Address of a master's gRPC service. Defaults to the `listen` port plus one.
     pub grpc: Option<String>,
-    /// Address at which a master or chunkserver serves its metrics, at port 9423 unless it names
-    /// another; none if absent.
+    /// Address on which a master or chunkserver serves metrics. The default port is 9423. If this
+    /// is not set, no metrics are served.
     pub metrics: Option<String>,
-    /// Takes the place of `metrics` for a chunkserver that shares this file with a master. Its port
-    /// is 9424 by default.
+    /// Address on which a chunkserver serves metrics. It overrides `metrics`, so that a chunkserver
+    /// can share this file with a master. The default port is 9424.
     pub chunkserver_metrics: Option<String>,
     /// A master's data directory.
     pub data_dir: Option<PathBuf>,
-    /// A chunkserver's data directories, one for each disk.
+    /// A chunkserver's data directories, one per disk.
     pub data_dirs: Vec<PathBuf>,
-    /// The kind of all its disks, such as `ssd`, or as `DIR=KIND` of one. The default is `ssd` or
-    /// `hdd`, as Linux reports it.
+    /// Device class of all the chunkserver's disks, such as `ssd`, or of one disk, as `DIR=KIND`.
+    /// The default is `ssd` or `hdd`, as reported by Linux.
     pub disk_kinds: Vec<String>,
-    /// A chunkserver lets btrfs compress its disks at or below these directories. `/` names all disks.
+    /// Enables btrfs compression on the chunkserver's disks in or under these directories. `/`
+    /// selects all disks.
     pub compressed_dirs: Vec<PathBuf>,
-    /// Where a master or chunkserver stands, such as `region=eu` and `rack=r1`. A master uses only
-    /// its region.
+    /// Location labels of a master or chunkserver, such as `region=eu` and `rack=r1`. A master uses
+    /// only the region.
     pub labels: Vec<String>,
 }
 
-/// `[log]`: which lines the program logs, how and where.
+/// `[log]`: the log level, format and destination.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Log {
-    /// `text` (the default), or `json` for one JSON object in each line.
+    /// Log format: `text` (the default), or `json` for one JSON object per line.
     pub format: LogFormat,
-    /// A level, or a list of levels and targets such as `info,openraft=debug`. The default is
+    /// Log level, or a list of levels and targets such as `info,openraft=debug`. The default is
     /// `info`.
     pub level: Option<String>,
-    /// File for log lines. The default is standard error, and for a mount in the background syslog
+    /// Log file. By default, programs log to standard error, and a background mount logs to syslog
     /// or the journal.
     pub file: Option<PathBuf>,
 }
@@ -291,7 +294,7 @@ mod tests {
         assert_eq!(config.log.format, LogFormat::Json);
         assert_eq!(config.limits.server_dead_ms, Some(7000));
         let line = read("[node]\nlisten = \"a\"\nListen = \"b\"", &[]).unwrap_err().to_string();
-        assert!(line.contains("[node]: `listen` is there twice"), "{line}");
+        assert!(line.contains("[node]: `listen` appears twice"), "{line}");
     }
 
     #[test]
@@ -302,7 +305,7 @@ mod tests {
         assert_eq!((limits.server_dead_ms, limits.dirty_bytes_max), (Some(30_000), Some(64 << 20)));
         assert_eq!((limits.compression, limits.trust_local_users), (Some(0), Some(1)));
         let line = read("[limits]\nchunk_bytes = \"30s\"", &[]).unwrap_err().to_string();
-        assert!(line.contains("chunk_bytes: `30s` does not fit: write bytes"), "{line}");
+        assert!(line.contains("chunk_bytes: `30s` is not valid: specify bytes"), "{line}");
     }
 
     #[test]

@@ -33,7 +33,7 @@ fn decode(bytes: &[u8], path: &Path) -> Result<String, String> {
         // bytes is zero.
         let order = if at % 2 == 0 { "UTF-16BE" } else { "UTF-16LE" };
         return Err(format!(
-            "the file contains zero bytes and is most likely UTF-16, not UTF-8: {}",
+            "the file contains NUL bytes and is most likely UTF-16, not UTF-8: {}",
             convert(order)
         ));
     }
@@ -82,7 +82,7 @@ fn unquoted(line: &str) -> Option<String> {
         return None;
     }
     let value = value.trim_matches(|c| matches!(c, '“' | '”' | '„' | '‘' | '’' | '"'));
-    Some(format!("; write text between straight quotes: {key} = \"{value}\""))
+    Some(format!("; put strings in straight quotes: {key} = \"{value}\""))
 }
 
 /// The keys of a section, from a file or the environment, with names and values as
@@ -117,7 +117,7 @@ fn limit(key: &str, value: Value) -> Result<Value, String> {
         // The next step refuses an unknown key, and a text for a plain number.
         _ => return Ok(value),
     };
-    let number = number.ok_or_else(|| format!("`{text}` does not fit: write {form}"))?;
+    let number = number.ok_or_else(|| format!("`{text}` is not valid: specify {form}"))?;
     Ok(i64::try_from(number).unwrap_or(i64::MAX).into())
 }
 
@@ -144,7 +144,7 @@ fn normalize_names(source: &str, table: Table) -> Result<Table, Fail> {
         let plain = name.to_lowercase().replace('-', "_");
         if known.insert(plain.clone(), value).is_some() {
             return Err(Fail::usage(format!(
-                "{source}: `{plain}` is there twice, in two spellings: remove one"
+                "{source}: `{plain}` appears twice with different spellings: remove one"
             )));
         }
     }
@@ -195,7 +195,7 @@ mod tests {
             let said = parse("m.toml", &format!("[cluster]\n{line}\n")).unwrap_err().to_string();
             assert!(said.starts_with("m.toml:2: "), "{said}");
             assert!(
-                said.ends_with("between straight quotes: masters = \"10.0.0.1:9420\""),
+                said.ends_with("in straight quotes: masters = \"10.0.0.1:9420\""),
                 "{said}"
             );
         }
