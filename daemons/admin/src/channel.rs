@@ -96,10 +96,11 @@ impl Login {
             .is_some_and(|it| it.pool().trust().credential().role() == NodeRole::Client)
         {
             return Err(Fail::new(
-                "this credential is that of a mount, or was revoked: use an administrator's, or that of an export with --manage",
+                "this is a client credential, or it was revoked: use an administrator's \
+                 credential, or the credential of an export with --manage",
             ));
         } else if self.is_named {
-            return Err(Fail::new("the masters have revoked this credential: use another one"));
+            return Err(Fail::new("this credential was revoked: use a different one"));
         }
         self.is_refused = true;
         Ok(self.keeper.take().is_some() || self.of_daemon.take().is_some())
@@ -156,7 +157,8 @@ impl Login {
             }
             _ if may_be_clear => without_credential(grpc).await,
             Ok(_) => Err(io::Error::other(
-                "the credential names no master with its key; if the cluster was made anew, remove the old credential",
+                "the master's identity key is not listed in the credential; if the cluster was \
+                 recreated, remove the old credential",
             )),
             Err(error) => Err(error),
         }

@@ -139,7 +139,8 @@ impl Masters {
             && !self.read_classes().await?.classes.iter().any(has_policy)
         {
             return Err(Fail::new(format!(
-                "class {name} has no regions: upgrade all masters, and repeat the command"
+                "the masters ignored the region settings of class {name}: upgrade all masters and \
+                 run the command again"
             )));
         }
         let ages = |class: &pb::StorageClass| class.name == name && class.after == after;
@@ -147,7 +148,8 @@ impl Masters {
             && !self.read_classes().await?.classes.iter().any(ages)
         {
             return Err(Fail::new(format!(
-                "class {name} has no later layout: upgrade all masters, and repeat the command"
+                "the masters ignored the age-based layout of class {name}: upgrade all masters \
+                 and run the command again"
             )));
         }
         let has_kinds = |class: &pb::StorageClass| class.name == name && class.tiers.is_some();
@@ -155,7 +157,8 @@ impl Masters {
             && !self.read_classes().await?.classes.iter().any(has_kinds)
         {
             return Err(Fail::new(format!(
-                "class {name} has no kind of disk: upgrade all masters, and repeat the command"
+                "the masters ignored the device class setting of class {name}: upgrade all \
+                 masters and run the command again"
             )));
         }
         Ok(NewClass { id: reply.id, name: name.to_owned() })
@@ -235,7 +238,7 @@ impl Target {
         let mut files = None;
         if let Some(tree) = tree {
             let known = self.read_classes().await?.classes.into_iter().find(|one| one.name == name);
-            let gone = || Fail::new(format!("class {name} was removed meanwhile"));
+            let gone = || Fail::new(format!("class {name} was removed while the command was running"));
             files = Some(super::convert::tree(tree, known.ok_or_else(gone)?.id)?);
         }
         Ok(ChosenClass { path: self.typed.display().to_string(), class: name, files })

@@ -29,7 +29,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(400);
 /// an election.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Remedy for a wrong port.
-const USUAL_PORT: &str = "masters have port 9420 unless they are started with another one";
+const USUAL_PORT: &str = "masters listen on port 9420 by default";
 
 /// A connection to one master's gRPC service.
 pub(super) type Client = AdminClient<Channel>;
@@ -367,7 +367,7 @@ impl Masters {
                     }
                     Err(status) if status.code() == Code::Unimplemented => {
                         let line =
-                            format!("the master at {grpc} does not know this command: upgrade it");
+                            format!("the master at {grpc} does not support this command: upgrade it");
                         too_old.get_or_insert(Status::unimplemented(line));
                     }
                     Err(status) => return Err(status.into()),
@@ -390,12 +390,13 @@ impl Masters {
     async fn failure(&self, last: Failure) -> Fail {
         if last.answered {
             return Fail::new(format!(
-                "no master could carry this out; {}; `mooseng health` shows whether one leads",
+                "no master could complete the request; {}; run `mooseng health` to see whether \
+                 there is a leader",
                 last.line
             ));
         }
         let wrong_port = self.wrong_port().await;
-        let why = wrong_port.unwrap_or(format!("{}; name a running one with --masters", last.line));
+        let why = wrong_port.unwrap_or(format!("{}; specify a running master with --masters", last.line));
         Fail::new(format!("no master answered; {why}"))
     }
 
@@ -412,10 +413,10 @@ impl Masters {
             } else if let Ok(peer) = pool.identify(named, CONNECT).await {
                 found = wrong_service(named, master.is_some(), peer.identity.role);
             } else if master.is_some() && is_grpc(named).await {
-                found = Some(format!("{named} is a master's gRPC service: name it with --grpc"));
+                found = Some(format!("{named} is a master's gRPC service: specify it with --grpc"));
             } else if master.is_some() && pool.identify(grpc, CONNECT).await.is_ok() {
                 // Where the gRPC service was expected, a master or chunkserver has its own port.
-                found = Some(format!("no master has its own port at {named}: {USUAL_PORT}"));
+                found = Some(format!("{named} is not a master's main port: {USUAL_PORT}"));
             }
             if found.is_some() {
                 break;
@@ -441,10 +442,13 @@ fn wrong_service(named: &str, as_master: bool, role: Role) -> Option<String> {
             Some(format!("{named} is a chunkserver's port, not a master's: {USUAL_PORT}"))
         }
         Role::Master if as_master => Some(format!(
-            "a master answers at {named}, but no gRPC service at {grpc}: name the service with --grpc; if the master is starting or rebuilding its tables, see its log"
+            "a master is running at {named}, but there is no gRPC service at {grpc}: specify the \
+             service's address with --grpc; if the master is starting or rebuilding its metadata \
+             database, see its log"
         )),
         Role::Master => Some(format!(
-            "{named} is a master's own port: name it with --masters, or its gRPC service, {grpc}, with --grpc"
+            "{named} is a master's main port: specify it with --masters, or specify its gRPC \
+             service, {grpc}, with --grpc"
         )),
         Role::Client | Role::Tool => None,
     }

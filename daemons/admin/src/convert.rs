@@ -75,12 +75,13 @@ pub(super) fn tree(top: &Path, class: u32) -> Result<u64, Fail> {
     let Some((path, error)) = first else { return Ok(files) };
     let remedy = match Errno::from_io_error(&error) {
         Some(Errno::OPNOTSUPP) => "upgrade all masters",
-        Some(Errno::PERM) => "repeat the command as their owner or as root, or upgrade the mount",
-        _ => "repeat the command as a user who may write them",
+        Some(Errno::PERM) => "run the command again as their owner or as root, or upgrade the mount",
+        _ => "run the command again as a user with write access to them",
     };
     let path = below(top, &path);
     let path = path.display();
     Err(Fail::new(format!(
-        "{files} files are converted, but {failures} paths are not, first {path}: {error}; {remedy}"
+        "converted {files} files, but {failures} paths failed, starting with {path}: {error}; \
+         {remedy}"
     )))
 }

@@ -34,7 +34,7 @@ impl Masters {
         let mut disks = servers.filter(|it| it.server == server).flat_map(|it| it.disks);
         let has_path = |path: &String| Path::new(path) == Path::new(name);
         disks.find(|disk| disk.disk == name || disk.path.as_ref().is_some_and(has_path)).ok_or_else(|| {
-            Fail::new(format!("no disk {name} of chunkserver s{server} is known: see `mooseng chunkserver disks`"))
+            Fail::new(format!("chunkserver s{server} has no known disk {name}: see `mooseng chunkserver disks`"))
         })
     }
 
@@ -48,7 +48,7 @@ impl Masters {
         let found = self.disk(server, name).await?;
         if found.path.is_none() {
             return Err(Fail::new(format!(
-                "chunkserver s{server} is too old to drain one disk: upgrade it"
+                "chunkserver s{server} is too old to drain a single disk: upgrade it"
             )));
         }
         let request = pb::DrainDiskCmd { server, disk: id_of(&found), cancel, force };

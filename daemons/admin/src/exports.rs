@@ -104,7 +104,7 @@ impl NewCredential {
     ) -> Result<NewCredential, Fail> {
         let stored = place.store(&new.signed(reply.certificate, reply.roster.unwrap_or_default()));
         stored.map_err(|error| {
-            Fail::new(format!("{place}: {error}; name another file with --out"))
+            Fail::new(format!("{place}: {error}; specify a different file with --out"))
         })?;
         Ok(NewCredential { name: name.to_owned(), credential: place.to_string() })
     }

@@ -102,14 +102,15 @@ impl Target {
 
     fn refusal(&self, errno: Errno) -> Fail {
         let why = match errno {
-            Errno::ENODATA => "its volume has no feed: switch that on with `mooseng feed DIR on`",
+            Errno::ENODATA => "the volume has no change feed: enable it with `mooseng feed DIR on`",
             Errno::EPERM | Errno::EACCES => {
-                "a feed shows all names: run this as root, on a mount whose export allows root"
+                "a change feed reveals all file names: run this as root, on a mount whose export \
+                 does not squash root"
             }
-            Errno::ENOTDIR => "it is no directory: watch the one that has the file",
-            Errno::EOPNOTSUPP => "the mount or the masters are too old for feeds: upgrade them",
-            Errno::EBUSY => "the leader is still preparing the feed",
-            Errno::EIO => "the masters do not answer",
+            Errno::ENOTDIR => "not a directory: watch the directory that contains the file",
+            Errno::EOPNOTSUPP => "the mount or the masters are too old to support change feeds: upgrade them",
+            Errno::EBUSY => "the leader is still preparing the change feed",
+            Errno::EIO => "the masters are not responding",
             other => return Fail::at(&self.typed, other),
         };
         Fail::at(&self.typed, why)

@@ -108,7 +108,7 @@ impl Masters {
         let mut parties = self.list_access().await?.parties.into_iter();
         let party = parties.find(|party| short(&party.key).eq_ignore_ascii_case(key.trim()));
         let party = party.ok_or_else(|| {
-            Fail::new(format!("the cluster knows no key {key}: see `mooseng ca list`"))
+            Fail::new(format!("the cluster has no identity key {key}: see `mooseng ca list`"))
         })?;
         self.access(Kind::Revoke(party.key)).await.map(|_| Done {})
     }
@@ -165,7 +165,7 @@ impl Masters {
     async fn access_since_0_5(&self, kind: Kind) -> Result<pb::AccessReply, Fail> {
         self.access(kind).await.map_err(|fail| match fail.to_string().as_str() {
             "the request is empty" => {
-                Fail::new("the masters do not know this command: upgrade them")
+                Fail::new("the masters do not support this command: upgrade them")
             }
             _ => fail,
         })

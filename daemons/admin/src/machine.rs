@@ -101,9 +101,10 @@ impl Mounts {
 fn crashed(point: &Path) -> Option<Problem> {
     mooseng_fuse::is_dead(point).then(|| {
         let dir = point.display();
-        let text = format!("the process of the mount at {dir} has ended");
+        let text = format!("the process serving the mount at {dir} is no longer running");
         let remedy = format!(
-            "run `systemctl restart {dir}`, or unmount and mount it; `mooseng setup` makes that automatic"
+            "run `systemctl restart {dir}`, or unmount and mount it again; `mooseng setup` \
+             configures automatic restarts"
         );
         Problem::own("mount_crashed", Severity::Critical, text, &remedy)
     })
@@ -119,8 +120,8 @@ fn ask(point: &Path) -> Option<(Severity, Option<Problem>, Mount)> {
         return Some((Severity::Critical, Some(problem), Mount { dir, quota: None }));
     }
     let Ok(Answer::Status(status)) = decode(point, read) else {
-        let text = format!("the mount at {dir} gets no answer from the masters");
-        let remedy = "check that the masters run, and read `journalctl -t mooseng-mount`";
+        let text = format!("the masters are not responding to the mount at {dir}");
+        let remedy = "check that the masters are running, and see `journalctl -t mooseng-mount`";
         let problem = Problem::own("no_answer", Severity::Critical, text, remedy);
         return Some((Severity::Critical, Some(problem), Mount { dir, quota: None }));
     };
@@ -128,11 +129,12 @@ fn ask(point: &Path) -> Option<(Severity, Option<Problem>, Mount)> {
     let text = match verdict {
         Severity::Note => None,
         Severity::Warning | Severity::Critical => {
-            Some(format!("the cluster of {dir} has a problem"))
+            Some(format!("the cluster mounted at {dir} has a problem"))
         }
-        _ => Some(format!("the masters of {dir} have not checked the cluster yet")),
+        _ => Some(format!("the cluster mounted at {dir} has not run its health checks yet")),
     };
-    let remedy = "a mount sees only the verdict: run `mooseng status` as root on a server";
+    let remedy = "clients see only the overall health status: for details, run `mooseng status` \
+         as root on a server";
     let problem = text.map(|text| Problem::own("not_shown", verdict, text, remedy));
     let quota = match ask_mount(point, mooseng_client::QUOTA) {
         Ok(Answer::Quota(quota)) => Some(quota.into()),

@@ -174,7 +174,8 @@ impl Status {
                 [_] => all.extend(named.iter().map(|server| server.server)),
                 [.., last] => {
                     return Err(Fail::new(format!(
-                        "`{word}` is a label in several regions: name one, as in region={last}+{word}"
+                        "label `{word}` exists in several regions: specify one, as in \
+                         region={last}+{word}"
                     )));
                 }
             }
@@ -189,11 +190,12 @@ impl Masters {
         let status = self.status().await?;
         if status.leader == 0 {
             return Err(Fail::new(
-                "no master leads, and only a leader knows the mounts: see `mooseng health`",
+                "the cluster has no leader, and only the leader can list clients: see `mooseng \
+                 health`",
             ));
         }
         if status.mounts.len() as u64 != status.sessions {
-            return Err(Fail::new("the leader is too old to list mounts: upgrade the masters"));
+            return Err(Fail::new("the leader is too old to list clients: upgrade the masters"));
         }
         Ok(status)
     }

@@ -102,13 +102,13 @@ impl Problem {
 
     /// This machine's credential is of no use.
     pub fn not_asked(why: &Fail) -> Problem {
-        let remedy = "correct that on this machine; the cluster itself may be fine";
+        let remedy = "fix the error on this machine; the cluster itself may be healthy";
         Problem::own("not_asked", pb::Severity::Unknown, why.to_string(), remedy)
     }
 
     /// The status is not to be had.
     pub fn no_answer(why: &Fail) -> Problem {
-        let remedy = "check that the masters run, and that this machine reaches them";
+        let remedy = "check that the masters are running and reachable from this machine";
         Problem::own("no_answer", pb::Severity::Critical, why.to_string(), remedy)
     }
 }
@@ -130,7 +130,7 @@ pub(super) fn verdict_name(verdict: pb::Severity) -> &'static str {
 
 fn problems(reply: &pb::StatusReply) -> Vec<Problem> {
     if reply.verdict() == pb::Severity::Unspecified {
-        let text = format!("the masters are too old to check the cluster. {}", reply.warning);
+        let text = format!("the masters are too old to run health checks. {}", reply.warning);
         return vec![Problem::own(
             "old_masters",
             pb::Severity::Unknown,

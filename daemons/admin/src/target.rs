@@ -81,7 +81,7 @@ impl Locator {
             return self.resolve_directory(path);
         }
         let real = std::fs::canonicalize(path).map_err(|error| Fail::at(path, error))?;
-        let why = "not on a MooseNG mount; a path from the cluster's root begins with /";
+        let why = "not on a MooseNG mount; paths relative to the cluster's root must start with /";
         self.on_mount(path, real)?.ok_or_else(|| Fail::at(path, why))
     }
 
@@ -166,7 +166,7 @@ pub fn class_number(path: &Path, name: &str) -> Result<u32, Fail> {
     };
     class
         .map(|it| it.id)
-        .ok_or_else(|| Fail::new(format!("the class {name} does not exist: create it")))
+        .ok_or_else(|| Fail::new(format!("storage class {name} does not exist: create it")))
 }
 
 pub(super) fn decode(path: &Path, read: Result<Vec<u8>, Errno>) -> Result<Answer, Fail> {
@@ -287,13 +287,14 @@ impl Target {
             rustix::fs::XattrFlags::empty(),
         ) {
             Err(Errno::RANGE) => Err(Fail::new(format!(
-                "class {name} ({data}+{parity}) needs {} chunkservers, the cluster has fewer: \
-                 add some, or choose a narrower class",
+                "class {name} ({data}+{parity}) needs {} chunkservers, but the cluster has fewer: \
+                 add chunkservers, or choose a narrower class",
                 data + parity
             ))),
             Err(Errno::PERM) => Err(Fail::at(
                 path,
-                "only the owner or root may choose this class: ask them, or use a directory of your own",
+                "only the owner or root can set the storage class: ask them, or use a directory \
+                 that you own",
             )),
             set => set.map_err(|error| Fail::at(path, error)),
         }

@@ -105,7 +105,8 @@ impl Masters {
         while upgrade.pending || upgrade.held {
             if !backoff.wait().await {
                 return Err(Fail::new(
-                    "the upgrade is not final yet: see `mooseng health`, and repeat the command",
+                    "the upgrade is not finalized yet: see `mooseng health`, then run the command \
+                     again",
                 ));
             }
             upgrade = self.upgrade().await?;

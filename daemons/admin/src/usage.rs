@@ -176,7 +176,7 @@ impl Target {
         let is_limited =
             rates.is_some_and(|it| it.calls.max(it.read_bytes).max(it.written_bytes) > Some(0));
         if is_limited && found.per_second.is_none() {
-            return Err(Fail::new("the masters know no limits of load: upgrade them"));
+            return Err(Fail::new("the masters do not support rate limits: upgrade them"));
         }
         Ok(found)
     }
@@ -203,7 +203,7 @@ impl Target {
         let found = Quota::from(self.masters.call(request, method!(quota)).await?);
         match (owner, &found.owners) {
             (Some(_), None) => {
-                Err(Fail::new("the masters know no quotas of users and groups: upgrade them"))
+                Err(Fail::new("the masters do not support user and group quotas: upgrade them"))
             }
             _ => Ok(found),
         }
@@ -225,15 +225,16 @@ pub struct Sum {
 pub fn sum(path: &Path) -> Result<Sum, Fail> {
     let mut text = [0; 64];
     let len = rustix::fs::lgetxattr(path, mooseng_core::posix::SUMS, &mut text).map_err(|errno| match errno {
-        Errno::BUSY => Fail::at(path, "the leader is still counting the files from before the upgrade: try again in a minute"),
-        Errno::NODATA | Errno::OPNOTSUPP => Fail::at(path, "not in the present files of a MooseNG mount of this version: use `du`"),
+        Errno::BUSY => Fail::at(path, "the leader is still counting the files that predate the \
+             upgrade: try again in a minute"),
+        Errno::NODATA | Errno::OPNOTSUPP => Fail::at(path, "not in the live filesystem of a MooseNG mount, or the mount is too old: use `du`"),
         other => Fail::at(path, std::io::Error::from(other)),
     })?;
     let numbers = String::from_utf8_lossy(&text[..len]);
     // Changes that are not summed up yet can make a number negative for a moment.
     let numbers: Vec<u64> = numbers.split(' ').map(|number| number.parse().unwrap_or(0)).collect();
     let [size, bytes, inodes] = numbers[..] else {
-        return Err(Fail::at(path, "the mount's answer is malformed"));
+        return Err(Fail::at(path, "the mount returned a malformed reply"));
     };
     Ok(Sum { path: path.to_string_lossy().into_owned(), size, bytes, inodes })
 }

@@ -40,12 +40,12 @@ impl From<VolumeInfo> for Details {
         };
         let problem = |errno| match errno {
             Errno::ESTALE => {
-                "its source was removed or deleted: remove the new volume too".to_owned()
+                "its source was deleted: remove the new volume too".to_owned()
             }
             Errno::EDQUOT => {
-                "its quota, or that of a volume around it, is used up: raise that".to_owned()
+                "its quota or a parent volume's quota is exhausted: raise the quota".to_owned()
             }
-            other => format!("{other}: the leader tries again until the new volume is removed"),
+            other => format!("{other}: the leader keeps retrying until the new volume is removed"),
         };
         Details {
             used_bytes: used.bytes,
@@ -118,7 +118,7 @@ impl Target {
     ) -> Result<VolumeInfo, Fail> {
         self.volume(kind, wait_ms)
             .await?
-            .ok_or_else(|| Fail::at(&self.typed, "the volume was removed meanwhile"))
+            .ok_or_else(|| Fail::at(&self.typed, "the volume was removed while the command was running"))
     }
 
     /// A new volume with the files of this one, or with those of its snapshot unless that name is
@@ -145,12 +145,12 @@ impl Target {
             && !source.is_in(&self.masters).await
             && !self.is_in(&source.masters).await
         {
-            return Err(Fail::usage("the source and the new volume must lie in one cluster"));
+            return Err(Fail::usage("the source and the new volume must be in the same cluster"));
         }
         if let Ok(Some(old)) = self.volume(None, 0).await
             && Details::from(old).volume.state == "ready"
         {
-            return Err(Fail::at(&self.typed, "this volume exists: choose another name"));
+            return Err(Fail::at(&self.typed, "this volume already exists: choose a different name"));
         }
         let mut kind = Some(Kind::Create(new));
         loop {
@@ -159,12 +159,12 @@ impl Target {
                 (_, Some(why)) => {
                     return Err(Fail::at(
                         &self.typed,
-                        format!("the clone has stopped, because {why}"),
+                        format!("the clone stopped because {why}"),
                     ));
                 }
                 ("cloning", _) => {}
                 ("ready", _) => return Ok(new),
-                _ => return Err(Fail::at(&self.typed, "the volume was removed meanwhile")),
+                _ => return Err(Fail::at(&self.typed, "the volume was removed while the command was running")),
             }
         }
     }
@@ -185,7 +185,7 @@ impl Target {
         };
         let mut reply = self.masters.call(request, method!(snapshot)).await?;
         if !reply.silent.is_empty() {
-            tracing::warn!(mounts = ?reply.silent, "a snapshot may lack what these mounts have not synced");
+            tracing::warn!(mounts = ?reply.silent, "the snapshot may be missing data that these clients have not synced");
         }
         Ok(reply.snapshots.pop())
     }

@@ -106,7 +106,7 @@ pub fn warm(path: &Path) -> Result<Warmed, Fail> {
     if cache_size == 0 {
         return Err(Fail::at(
             path,
-            "its mount has no cache on a disk: mount it with -o cache_dir=DIR",
+            "the mount has no disk cache: mount it with -o cache_dir=DIR",
         ));
     }
     let top = fs::canonicalize(path).map_err(|error| Fail::at(path, error))?;
