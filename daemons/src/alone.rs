@@ -23,12 +23,12 @@ pub fn go(plan: &MasterPlan, mut lost: Vec<String>) -> Result<(), Fail> {
     }
     let survivor = outcome.map_err(Fail::new)?;
     tracing::warn!(
-        "this master is the only one of its group now; start it without --alone next time"
+        "forced quorum: this is now the only master; start it without --alone next time"
     );
     if let Some(key) = survivor {
         tracing::warn!(
-            "programs that have not heard the old majority in the last 10 minutes follow it when \
-             they are started with MOOSENG_CLUSTER__SURVIVOR={key}"
+            "processes that have not heard from the old quorum in the last 10 minutes will follow \
+             this master if you start them with MOOSENG_CLUSTER__SURVIVOR={key}"
         );
     }
     Ok(())

@@ -15,41 +15,43 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 #[derive(Parser)]
-#[command(name = "mooseng-chunkserver", version, about = "Keeps the bytes of a MooseNG cluster")]
+#[command(name = "mooseng-chunkserver", version, about = "Run a MooseNG chunkserver (data server)")]
 pub(crate) struct Cli {
-    /// Data directories, one for each disk; each must exist, and be empty or this server's own
+    /// Data directories, one per disk. Each must exist, and either be empty or belong to this
+    /// chunkserver
     #[arg(long, value_delimiter = ',', value_name = "DIR")]
     data: Vec<PathBuf>,
-    /// The kind of all disks, such as ssd, or with DIR= of one [default: ssd or hdd, as Linux
-    /// reports it]
+    /// Device class of all disks, such as ssd, or of one disk, as DIR=KIND [default: ssd or hdd, as
+    /// reported by Linux]
     #[arg(long, value_delimiter = ',', value_name = "[DIR=]KIND")]
     disk_kinds: Vec<String>,
-    /// Let btrfs compress the disks at or below these directories; `/` names all disks
+    /// Enable btrfs compression on the disks in or under these directories; `/` selects all disks
     #[arg(long, value_delimiter = ',', value_name = "DIR")]
     compressed_dirs: Vec<PathBuf>,
-    /// Address for clients, masters and other chunkservers [default: port 9422 of all addresses]
+    /// Address to listen on for clients, masters and other chunkservers [default: port 9422 on all
+    /// addresses]
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
-    /// Addresses by which others reach this chunkserver, separated by commas [default: those at
-    /// which it listens]
+    /// Comma-separated addresses that other machines use to reach this chunkserver [default: the
+    /// addresses it listens on]
     #[arg(long, value_name = "ADDR")]
     advertise: Option<String>,
-    /// Masters of the cluster, HOST or HOST:PORT, separated by commas
+    /// Comma-separated addresses of the masters, each as HOST or HOST:PORT
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     masters: Vec<String>,
-    /// The word that `mooseng token chunkserver` prints; needed only at the first start
+    /// Join token from `mooseng token chunkserver`; needed only for the first start
     #[arg(long, value_delimiter = ',', value_name = "TOKEN")]
     join: Vec<String>,
-    /// Where this server stands, such as rack=r1; the shards of a chunk share as few labels as
-    /// possible
+    /// Location labels, such as rack=r1. A chunk's replicas are placed on chunkservers that share
+    /// as few labels as possible
     #[arg(long, value_delimiter = ',', value_name = "LABEL")]
     labels: Vec<String>,
-    /// Id of a registered disk that is lost, or has moved to another chunkserver; a refusal or
-    /// `mooseng status` names it
+    /// Forget a registered disk that was lost or moved to another chunkserver. The startup error or
+    /// `mooseng status` shows the disk's ID
     #[arg(long, value_name = "DISK")]
     forget_disk: Vec<String>,
-    /// Id of another chunkserver's disk among --data, which joins this one with its replicas;
-    /// refusals name the id
+    /// Adopt a disk in --data that belongs to another chunkserver, along with its replicas. The
+    /// startup error shows the disk's ID
     #[arg(long, value_delimiter = ',', value_name = "DISK")]
     adopt_disk: Vec<String>,
     /// Configuration file
@@ -140,14 +142,15 @@ fn has_credential(dirs: &[PathBuf]) -> bool {
 fn kinds(typed: &[String], dirs: &[PathBuf]) -> Result<Vec<(PathBuf, String)>, Fail> {
     let one = |text: &String| {
         let (dir, word) = text.rsplit_once('=').unwrap_or(("", text));
-        let bad = |what: &str| Fail::usage(format!("disk kind `{text}`: {what}"));
+        let bad = |what: &str| Fail::usage(format!("device class `{text}`: {what}"));
         let kind = mooseng_core::pb::disk_kind(word)
             .filter(|kind| kind != "any")
-            .ok_or_else(|| bad("give a word such as ssd, or DIR=ssd"))?;
+            .ok_or_else(|| bad("specify a name such as ssd, or DIR=ssd"))?;
         let dir = PathBuf::from(dir.trim());
         if !dir.as_os_str().is_empty() && !dirs.contains(&dir) {
             return Err(bad(
-                "that is none of the data directories; add it to them, or name it as they do",
+                "that is not one of the data directories; add it to them, or use exactly the same \
+                 path",
             ));
         }
         Ok((dir, kind))
@@ -172,7 +175,7 @@ async fn serve(
         server = nodes::start_chunkserver(plan, dirs, compressed) => server?,
     };
     let listener =
-        mooseng_process::metrics::listen(metrics, "`chunkserver_metrics` in [node], or set it")
+        mooseng_process::metrics::listen(metrics, "or set `chunkserver_metrics` in [node]")
             .await?;
     signals::notify_ready();
     mooseng_process::exposure::warn_if_open(server.trust());
@@ -186,7 +189,7 @@ async fn serve(
             return Err(Fail::new(why));
         }
     };
-    tracing::info!(signal, "signal received: the chunkserver stops");
+    tracing::info!(signal, "signal received: stopping the chunkserver");
     server.departure().wait(host::is_stopping).await;
     server.stop().await;
     Ok(())

@@ -44,10 +44,10 @@ type Variable = (&'static str, String);
 
 #[derive(Args)]
 pub(crate) struct DevArgs {
-    /// Directory to mount on; created if it is missing
+    /// Mount point; created if it does not exist
     #[arg(long, value_name = "DIR")]
     mount: PathBuf,
-    /// Directory for the data, which is kept [default: ~/.local/share/mooseng/dev]
+    /// Data directory, which is kept between runs [default: ~/.local/share/mooseng/dev]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Number of masters [default: 1]
@@ -57,17 +57,18 @@ pub(crate) struct DevArgs {
     /// Number of chunkservers [default: 3]
     #[arg(long, value_name = "N")]
     chunkservers: Option<u16>,
-    /// Copies of every file [default: 2]
+    /// Number of replicas of each file [default: 2]
     #[arg(long, value_name = "N")]
     copies: Option<u16>,
-    /// First port of the nodes on 127.0.0.1; the others follow it [default: 9420]
+    /// First of the consecutive ports that the nodes use on 127.0.0.1 [default: 9420]
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
-    /// Serve S3 too, at the port after those of the nodes; the command gets the variables AWS_*
+    /// Also run an S3 gateway on the next port after the nodes' ports, and set the AWS_* variables
+    /// for COMMAND
     #[arg(long)]
     s3: bool,
-    /// Run this command when the mount is up, stop when it ends, and return its exit code; it gets
-    /// SIGTERM when `dev` is told to stop
+    /// Command to run once the filesystem is mounted. When it exits, `dev` stops and returns its
+    /// exit code. If `dev` is stopped first, the command receives SIGTERM
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
 }
@@ -110,7 +111,7 @@ impl Plan {
             return Ok(());
         }
         Err(Fail::usage(format!(
-            "--port {}: the nodes need {ports} ports from there on, and ports go from 1 to 65535",
+            "--port {}: the nodes need {ports} consecutive ports, all between 1 and 65535",
             self.port
         )))
     }
@@ -149,7 +150,7 @@ fn default_data() -> Result<PathBuf, Fail> {
     let given = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|p| p.is_absolute());
     let share = given("XDG_DATA_HOME").or_else(|| Some(given("HOME")?.join(".local/share")));
     let share = share
-        .ok_or_else(|| Fail::usage("no directory for the data: use --data DIR, or set HOME"))?;
+        .ok_or_else(|| Fail::usage("no data directory: use --data DIR, or set HOME"))?;
     Ok(share.join("mooseng/dev"))
 }
 
@@ -171,7 +172,8 @@ fn load_or_make(args: &DevArgs, data: &Path) -> Result<Plan, Fail> {
         if wanted.is_some_and(|wanted| wanted != has) {
             let dir = data.display();
             let line = format!(
-                "{dir} holds a cluster made with {flag} {has}: leave {flag} out, or choose another --data"
+                "{dir} contains a cluster created with {flag} {has}: omit {flag}, or choose a \
+                 different --data"
             );
             return Err(Fail::usage(line));
         }
@@ -179,7 +181,7 @@ fn load_or_make(args: &DevArgs, data: &Path) -> Result<Plan, Fail> {
     if let Some(port) = args.port.filter(|port| *port != plan.port) {
         if plan.masters > 1 {
             return Err(Fail::usage(format!(
-                "a cluster of several masters keeps its ports: leave out --port {port}"
+                "a cluster with several masters cannot change its ports: omit --port {port}"
             )));
         }
         plan.port = port;
@@ -200,12 +202,12 @@ fn make(args: &DevArgs, data: &Path) -> Result<Plan, Fail> {
     };
     if plan.masters == 0 || plan.chunkservers == 0 || plan.copies == 0 {
         return Err(Fail::usage(
-            "a cluster needs at least one master, one chunkserver and one copy",
+            "a cluster needs at least one master, one chunkserver and one replica",
         ));
     }
     if plan.copies > plan.chunkservers {
         let line = format!(
-            "{} copies need as many chunkservers, and there are only {}",
+            "{} replicas need the same number of chunkservers, but the cluster has only {}",
             plan.copies, plan.chunkservers
         );
         return Err(Fail::usage(line));
@@ -262,8 +264,8 @@ async fn serve(
         let (mut mounted, client) = mount_cluster(&plan, mount).await?;
         let pages = Pages::open(&locator, 0).await?;
         print_summary(&plan, data, mounted.dir(), &pages.url, variables);
-        let how = if args.command.is_empty() { "Ctrl-C" } else { "end the command" };
-        println!("  stop it     {how}, or kill {}", std::process::id());
+        let how = if args.command.is_empty() { "Ctrl-C" } else { "exit the command" };
+        println!("  to stop       {how}, or kill {}", std::process::id());
         tokio::spawn(pages.serve());
         mooseng_process::exposure::warn_if_open(client.trust());
         let outcome =
@@ -272,7 +274,7 @@ async fn serve(
             gateway.stop().await;
         }
         if let Err(error) = mounted.unmount(PATIENCE).await {
-            tracing::warn!(%error, "the unmount is not complete: the process ends all the same");
+            tracing::warn!(%error, "the unmount did not complete: exiting anyway");
         }
         let ended = client.end().await;
         ended.map_err(|e| Fail::new(format!("not all changes reached the cluster: {e}")))?;
@@ -332,7 +334,7 @@ async fn command(
         ended = &mut run => ended,
         _ = stop.wait() => {
             let _ = kill_process(pid, Signal::TERM);
-            let late = |_| Fail::new(format!("{} does not end after SIGTERM", words[0]));
+            let late = |_| Fail::new(format!("{} did not exit after SIGTERM", words[0]));
             tokio::time::timeout(PATIENCE, run).await.map_err(late)?
         }
     };
@@ -425,7 +427,7 @@ async fn wait_for_chunkservers(plan: &Plan) -> Result<(), Fail> {
         }
         if is_late {
             return Err(Fail::new(format!(
-                "only {alive} of {} chunkservers have started",
+                "only {alive} of {} chunkservers started",
                 plan.chunkservers
             )));
         }
@@ -452,7 +454,7 @@ async fn mount_cluster(
         let gid = Some(getegid().as_raw());
         let given = client.setattr(client.root(), SetAttr { uid, gid, ..SetAttr::default() }).await;
         given.map_err(|errno| {
-            Fail::new(format!("cannot give the filesystem to this user: {errno}"))
+            Fail::new(format!("cannot make this user the owner of the root directory: {errno}"))
         })?;
     }
     let mount = MountConfig {
@@ -473,17 +475,17 @@ fn print_summary(plan: &Plan, data: &Path, mount: &Path, url: &str, for_s3: &[Va
         "MooseNG: {}, {}, {}",
         plural(plan.masters, "master", "masters"),
         plural(plan.chunkservers, "chunkserver", "chunkservers"),
-        plural(plan.copies, "copy of everything", "copies of everything")
+        plural(plan.copies, "replica", "replicas")
     );
-    println!("  mounted on  {}", mount.display());
-    println!("  data in     {} (kept)", data.display());
-    println!("  masters     {} (gRPC one port further)", plan.addresses().join(" "));
+    println!("  mounted on    {}", mount.display());
+    println!("  data in       {} (kept between runs)", data.display());
+    println!("  masters       {} (gRPC on the next port)", plan.addresses().join(" "));
     let servers = (0..plan.chunkservers).map(|index| plan.chunkserver(index));
-    println!("  chunks      {}", servers.collect::<Vec<_>>().join(" "));
-    println!("  look at it  mooseng --masters {} status", plan.master(0));
-    println!("  or open     {url}");
+    println!("  chunkservers  {}", servers.collect::<Vec<_>>().join(" "));
+    println!("  status        mooseng --masters {} status", plan.master(0));
+    println!("  dashboard     {url}");
     for (nth, (name, value)) in for_s3.iter().enumerate() {
-        println!("  {:12}export {name}={value}", if nth == 0 { "for S3" } else { "" });
+        println!("  {:14}export {name}={value}", if nth == 0 { "S3" } else { "" });
     }
 }
 
@@ -522,7 +524,7 @@ impl Node {
             runtime.shutdown_timeout(Duration::from_secs(5));
             let _ = end.send(());
         };
-        let gone = |name: &str| Fail::new(format!("{name} ended while starting"));
+        let gone = |name: &str| Fail::new(format!("{name} exited during startup"));
         std::thread::Builder::new()
             .name(name.clone())
             .spawn(body)
@@ -563,7 +565,7 @@ mod tests {
             let refused = plan(port).check_ports().unwrap_err();
             let line = refused.to_string();
             assert_eq!(refused.code(), 2, "{line}");
-            assert!(line.starts_with(&format!("--port {port}: the nodes need 8 ports")), "{line}");
+            assert!(line.starts_with(&format!("--port {port}: the nodes need 8 consecutive ports")), "{line}");
         }
     }
 

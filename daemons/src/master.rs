@@ -20,45 +20,47 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 #[derive(Parser)]
-#[command(name = "mooseng-master", version, about = "Keeps the namespace of a MooseNG cluster")]
+#[command(name = "mooseng-master", version, about = "Run a MooseNG master (metadata server)")]
 pub(crate) struct Cli {
-    /// Data directory: made by `mooseng init`, or an empty one with --join
+    /// Data directory, created by `mooseng init`; with --join, an empty directory
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Address for clients, chunkservers and other masters [default: port 9420 of all addresses]
+    /// Address to listen on for clients, chunkservers and other masters [default: port 9420 on all
+    /// addresses]
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
-    /// Addresses by which others reach this master, separated by commas [default: those at which it
-    /// listens]
+    /// Comma-separated addresses that other machines use to reach this master [default: the
+    /// addresses it listens on]
     #[arg(long, value_name = "ADDR")]
     advertise: Option<String>,
-    /// Address of the gRPC service [default: the port after --listen]
+    /// Address of the gRPC service [default: the --listen port plus one]
     #[arg(long, value_name = "ADDR")]
     grpc_listen: Option<String>,
-    /// The word that `mooseng token master` prints, or addresses of the masters of the cluster to
-    /// join
+    /// Join a cluster, using a join token from `mooseng token master` or the addresses of its
+    /// masters
     #[arg(long, value_delimiter = ',', value_name = "TOKEN|ADDR")]
     join: Vec<String>,
-    /// Addresses of other masters that have moved, or that are not reached at those in the token,
-    /// separated by commas
+    /// Comma-separated addresses of other masters, if they have moved or are unreachable at the
+    /// addresses in the join token
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     masters: Vec<String>,
-    /// Where the master stands, such as region=eu; a mount is in the region of the master that
-    /// answers fastest
+    /// Location labels, such as region=eu. A client belongs to the region of the master that
+    /// responds fastest
     #[arg(long, value_delimiter = ',', value_name = "LABEL")]
     labels: Vec<String>,
-    /// With --join: follow the other masters and answer the mounts of this region, but never vote
+    /// With --join: join as an observer, which replicates the metadata and serves the clients in
+    /// its region, but never votes
     #[arg(long)]
     observer: bool,
-    /// The majority of the masters is gone for good: go on as the only one. Asks for the names of
-    /// the lost regions, unless they are given as --alone=eu,us
+    /// Force quorum after permanently losing a majority of the masters: continue as the only
+    /// master. Prompts for the names of the lost regions unless you pass them, as in --alone=eu,us
     #[arg(long, value_name = "LOST", num_args = 0.., value_delimiter = ',')]
     alone: Option<Vec<String>>,
-    /// Do not start, but write the state of this stopped master to a backup for `mooseng restore`.
-    /// It ends before the first log entry that cannot be applied
+    /// Instead of starting, write this stopped master's metadata to a backup file for `mooseng
+    /// restore`. The export stops before the first log entry that cannot be applied
     #[arg(long, value_name = "FILE", conflicts_with_all = ["alone", "join"])]
     export: Option<PathBuf>,
-    /// With --export: end before the log entry with this number
+    /// With --export: stop before the log entry with this index
     #[arg(long, value_name = "ENTRY", requires = "export")]
     before: Option<u64>,
     /// Configuration file
@@ -164,7 +166,7 @@ async fn serve(
     );
     tokio::select! {
         biased;
-        signal = stop.wait() => tracing::info!(signal, "signal received: the master stops"),
+        signal = stop.wait() => tracing::info!(signal, "signal received: stopping the master"),
         never = mooseng_process::metrics::serve(listener, METRICS, || Sample::of(master)) => match never {},
         // The log or the tables failed. The process ends at once, so that it writes no more to
         // them.

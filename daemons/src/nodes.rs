@@ -35,8 +35,8 @@ pub fn format_master(
     let administrator = mooseng_master::found(&disk, cluster, layout, limits).map_err(Fail::new)?;
     let warn = |why: &Fail| {
         eprintln!(
-            "note: the administrator's credential is not kept ({why}); on a master's machine its \
-             user and root need none"
+            "note: the administrator's credential was not saved ({why}); on a master's machine, \
+             root and the master's user do not need one"
         )
     };
     Ok(mooseng_process::credentials::leave(&administrator).inspect_err(warn).ok())
@@ -46,9 +46,9 @@ fn unusable(dir: &Path, error: &io::Error) -> Fail {
     let remedy = match error.kind() {
         io::ErrorKind::NotFound => "mount its disk, or create the directory for a new server",
         io::ErrorKind::PermissionDenied => {
-            "give it to the user who runs this program, or run the program as its owner"
+            "change its owner to the user who runs this program, or run the program as its owner"
         }
-        io::ErrorKind::NotADirectory => "name a directory",
+        io::ErrorKind::NotADirectory => "specify a directory",
         _ => "check the disk",
     };
     Fail::new(format!("data directory {}: {error}; {remedy}", dir.display()))
@@ -105,7 +105,7 @@ impl RunningMaster {
         let grpc = mooseng_wire::address::to_bind(&plan.grpc, master.trust());
         let admin = AdminServer::start(master.admin(), &grpc).await;
         let admin =
-            admin.map_err(|e| Fail::new(format!("{e}; choose another with --grpc-listen")))?;
+            admin.map_err(|e| Fail::new(format!("{e}; choose a different address with --grpc-listen")))?;
         let mover = MoverThread::start(master.mover_link()).map_err(Fail::runtime)?;
         Ok(RunningMaster { master, admin, mover })
     }
@@ -182,7 +182,7 @@ fn unfit(dir: &Path) -> Option<String> {
         }
         None => return None,
     };
-    Some(format!("{} lies {place}: name a directory on a disk of its own", dir.display()))
+    Some(format!("{} is {place}: specify a directory on a dedicated disk", dir.display()))
 }
 
 /// The address to listen at, from the flag or the configuration. By default it is this port of all

@@ -20,26 +20,26 @@ impl Sample {
 }
 
 pub(crate) const METRICS: &[Metric<Sample>] = metric_list! {
-    Gauge chunkserver_info [version] "Always 1." |_| vec![by(VERSION, 1)];
+    Gauge chunkserver_info [version] "Chunkserver version, as a label. The value is always 1." |_| vec![by(VERSION, 1)];
     OldCounter chunkserver_appends [] "Appends acknowledged." |now| one(now.0.appends);
     OldCounter chunkserver_appended_bytes [] "Bytes appended." |now| one(now.0.appended_bytes);
-    OldCounter chunkserver_reads [] "Reads answered." |now| one(now.0.reads);
+    OldCounter chunkserver_reads [] "Reads served." |now| one(now.0.reads);
     OldCounter chunkserver_read_bytes [] "Bytes read." |now| one(now.0.read_bytes);
-    OldCounter chunkserver_resident_reads [] "Reads answered from memory, without waiting for a disk." |now| one(now.0.resident_reads);
+    OldCounter chunkserver_resident_reads [] "Reads served from memory, without waiting for a disk." |now| one(now.0.resident_reads);
     OldCounter chunkserver_rebuilds [] "Replicas rebuilt on this chunkserver." |now| one(now.0.rebuilds);
-    OldCounter chunkserver_syncs [] "Calls of fdatasync for replicas." |now| one(now.0.syncs);
-    Counter chunkserver_scrubbed_bytes [] "Bytes that scrubs have checked." |now| one(now.0.scrubbed_bytes);
-    Gauge chunkserver_pending [] "Requests that wait for a disk now." |now| one(now.0.pending);
-    Histogram chunkserver_call_seconds [call] "Time to answer an append, a sync or a read." |now| {
+    OldCounter chunkserver_syncs [] "Number of fdatasync calls on replicas." |now| one(now.0.syncs);
+    Counter chunkserver_scrubbed_bytes [] "Bytes verified by scrubs." |now| one(now.0.scrubbed_bytes);
+    Gauge chunkserver_pending [] "Requests currently waiting for a disk." |now| one(now.0.pending);
+    Histogram chunkserver_call_seconds [call] "Latency of append, sync and read requests." |now| {
         let calls = ["append", "sync", "read"].into_iter().zip(now.0.latencies);
         calls.map(|(call, times)| (vec![call.to_owned()], Value::Times(times))).collect()
     };
-    Gauge chunkserver_disk_size_bytes [disk] "Size of a disk, which is named by its directory." |now| now.disks(|it| Some(it.total_bytes));
-    Gauge chunkserver_disk_free_bytes [disk] "Free space for replicas." |now| now.disks(|it| Some(it.free_bytes));
-    Gauge chunkserver_disk_failed [disk] "1 if the disk has failed or does not answer, otherwise 0." |now| now.disks(|it| Some(it.failed.into()));
-    Gauge chunkserver_disk_free_inodes [disk] "Free inodes; absent if the file system has no fixed number." |now| now.disks(|it| it.free_inodes);
-    Counter chunkserver_disk_errors [disk] "Failed calls and damaged replicas in the life of the disk." |now| now.disks(|it| Some(it.errors));
+    Gauge chunkserver_disk_size_bytes [disk] "Size of the disk. The `disk` label is its data directory." |now| now.disks(|it| Some(it.total_bytes));
+    Gauge chunkserver_disk_free_bytes [disk] "Free space available for replicas on the disk." |now| now.disks(|it| Some(it.free_bytes));
+    Gauge chunkserver_disk_failed [disk] "1 if the disk has failed or is not responding, otherwise 0." |now| now.disks(|it| Some(it.failed.into()));
+    Gauge chunkserver_disk_free_inodes [disk] "Free inodes on the disk; absent if its filesystem has no fixed inode count." |now| now.disks(|it| it.free_inodes);
+    Counter chunkserver_disk_errors [disk] "Failed I/O operations and damaged replicas over the lifetime of the disk." |now| now.disks(|it| Some(it.errors));
     Gauge chunkserver_disk_replicas [disk] "Replicas on the disk." |now| now.disks(|it| Some(it.replicas));
-    Gauge chunkserver_disk_scrub_age_seconds [disk] "Time since the last scrub ended; absent until one has."
+    Gauge chunkserver_disk_scrub_age_seconds [disk] "Time since the disk's last scrub finished; absent until the first scrub finishes."
         |now| now.disks(|it| Some(it.scrub_age_ms? / 1000));
 };

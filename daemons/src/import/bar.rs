@@ -50,7 +50,7 @@ impl Progress for Bar<'_> {
     fn show_rate(&self, names: u64, bytes: u64) {
         let [name_rate, rate] =
             [names, bytes].map(|it| (it as f64 / self.bar.elapsed().as_secs_f64()) as u64);
-        self.bar.set_message(format!("{names} names  {name_rate} names/s  {}/s", out::size(rate)));
+        self.bar.set_message(format!("{names} entries  {name_rate} entries/s  {}/s", out::size(rate)));
     }
 
     fn list(&self, word: &str, path: &Path, text: &str) {
@@ -58,7 +58,7 @@ impl Progress for Bar<'_> {
     }
 
     fn conflict(&self, path: &Path) {
-        let text = "it was made or changed in the target, and stays";
+        let text = "created or changed in the target, so it was kept";
         self.print("conflict", &self.target.join(path), text);
     }
 }

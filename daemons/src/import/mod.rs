@@ -24,49 +24,52 @@ use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// A directory of any mounted filesystem
+    /// Source directory, on any mounted filesystem
     source: PathBuf,
-    /// A directory on a MooseNG mount that gets the source's entries; made if it is missing
+    /// Directory on a MooseNG mount that receives the source's contents; created if it does not
+    /// exist
     target: PathBuf,
-    /// Only print the plan, and the names that --delete would remove
+    /// Only print the plan and the entries that --delete would remove
     #[arg(long, short = 'n')]
     dry_run: bool,
-    /// The mfsexports.cfg of the source's master
+    /// Convert the exports in this mfsexports.cfg, taken from the source's MooseFS master
     #[arg(long, value_name = "FILE", conflicts_with_all = ["plain", "verify"])]
     exports: Option<PathBuf>,
-    /// Ask no tool of MooseFS, and make no class, volume, quota or export
+    /// Do not run the MooseFS tools, and do not create storage classes, volumes, quotas or exports
     #[arg(long)]
     plain: bool,
-    /// Remove from the target what the source lacks
+    /// Delete entries from the target that do not exist in the source
     #[arg(long, group = "manner")]
     delete: bool,
-    /// Remove each file from the source when its copy is durable and compared
+    /// Delete each file from the source once its copy is durable and verified
     #[arg(long, group = "manner", conflicts_with = "part")]
     r#move: bool,
-    /// Change nothing, but compare all bytes and attributes of both sides
+    /// Compare all data and attributes of the source and the target without changing anything
     #[arg(long, group = "manner")]
     verify: bool,
-    /// For the last pass: also compare the bytes of files whose times have not changed, so that
-    /// exit code 0 means that both sides are equal
+    /// For the last pass: also compare the contents of files with unchanged timestamps, so that
+    /// exit code 0 means the source and the target are identical
     #[arg(long, conflicts_with_all = ["verify", "move"])]
     exact: bool,
-    /// Also replace and remove what has changed in the target, and let --delete remove most of a
-    /// target that no earlier pass is on record for
+    /// Also overwrite and delete entries that changed in the target, and let --delete remove most
+    /// of a target that has no record of an earlier pass
     #[arg(long, conflicts_with = "verify")]
     force: bool,
-    /// Neither copy nor remove the names that match, such as '*.tmp' or /scratch; can be repeated
+    /// Do not copy or delete entries that match this pattern, such as '*.tmp' or /scratch; can be
+    /// repeated
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<String>,
-    /// Do one of several parts, such as 2/3; other machines do the others
+    /// Import only part K of N, such as 2/3, so that other machines can import the other parts
     #[arg(long, value_name = "K/N", default_value = "1/1", value_parser = part)]
     part: (u32, u32),
-    /// Most bytes that are read from the source in a second, such as 100M
-    #[arg(long, value_name = "SIZE", value_parser = |text: &str| mooseng_process::units::bytes(text).filter(|it| *it > 0).ok_or("give a rate such as 100M"))]
+    /// Maximum number of bytes per second to read from the source, such as 100M
+    #[arg(long, value_name = "SIZE", value_parser = |text: &str| mooseng_process::units::bytes(text).filter(|it| *it > 0).ok_or("specify a rate such as 100M"))]
     limit: Option<u64>,
-    /// How many files are copied at once
+    /// Number of files to copy in parallel
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: u16,
-    /// Directory for the record of what is done [default: ~/.local/state/mooseng]
+    /// Directory for the state file that records the import's progress [default:
+    /// ~/.local/state/mooseng]
     #[arg(long, value_name = "DIR")]
     state: Option<PathBuf>,
 }
@@ -90,7 +93,7 @@ fn part(text: &str) -> Result<(u32, u32), &'static str> {
         .split_once('/')
         .and_then(|(nth, of)| nth.trim().parse().ok().zip(of.trim().parse().ok()));
     both.filter(|(nth, of)| (1..=*of).contains(nth) && *of <= 1000)
-        .ok_or("give a part from 1/N to N/N, with N up to 1000")
+        .ok_or("specify a part from 1/N to N/N, with N up to 1000")
 }
 
 struct Source {
@@ -126,9 +129,9 @@ impl Source {
         let in_moosefs =
             is_asked.then(|| mounted.join(real.strip_prefix(&mount.point).unwrap_or(&real)));
         if args.exports.is_some() && !(is_asked && mount.is_whole) {
-            return Err(io::Error::other("--exports needs a source on a mount of mfsmount"));
+            return Err(io::Error::other("--exports requires a source on a MooseFS mount (mfsmount)"));
         } else if top.path.read_dir()?.next().transpose()?.is_none() && !args.r#move {
-            return Err(io::Error::other("the source is empty: mount it"));
+            return Err(io::Error::other("the source is empty: check that it is mounted"));
         }
         Ok(Source {
             found: system().stat(&top.path)?,
@@ -155,16 +158,18 @@ fn vet_target(args: &Args, source: &Source) -> io::Result<(PathBuf, bool)> {
         .iter()
         .try_fold(false, |any, dir| mooseng_import::is_moved(dir).map(|is| is || any))?;
     let why = match dirs.first() {
-        None => "name a directory on a MooseNG mount, or a new one in such a directory",
+        None => "specify a directory on a MooseNG mount; it may be new, but its parent must exist",
         Some(dir)
             if real.starts_with(&source.real)
                 || source.real.starts_with(&real)
                 || cluster_of(dir).ok() == cluster_of(&source.real).ok() =>
         {
-            "the source lies around it, in it or in its cluster: choose another target, or use `mooseng clone`"
+            "the source contains the target, is inside it, or is in the same cluster: choose a \
+             different target, or use `mooseng clone`"
         }
         _ if is_moved && args.delete => {
-            "--move has moved files there, which the source lacks now: leave out --delete"
+            "an earlier --move moved files here, and they no longer exist in the source: omit \
+             --delete"
         }
         _ => return Ok((real, is_moved)),
     };
@@ -191,11 +196,12 @@ fn open_ledger(args: &Args, source: &Source, target: &Path) -> Result<Ledger, Fa
         .state
         .clone()
         .or_else(usual)
-        .ok_or_else(|| Fail::usage("this user has no home: name a directory with --state"))?;
+        .ok_or_else(|| Fail::usage("this user has no home directory: specify a directory with --state"))?;
     let real = system().real(&dir);
     let is_in = |top| real.strip_prefix(top).is_ok_and(|rest| !source.excluded.covers(rest));
     if args.r#move && is_in(&*source.real) || args.delete && is_in(target) {
-        let why = "this pass would remove its own record: choose another --state, or --exclude it";
+        let why = "this pass would delete its own state file: choose a different --state, or \
+             --exclude it";
         return Err(Fail::at(&dir, why));
     }
     let id = || {
@@ -214,9 +220,9 @@ fn open_ledger(args: &Args, source: &Source, target: &Path) -> Result<Ledger, Fa
     let disk = std::fs::create_dir_all(&dir).and_then(|()| RealDisk::open(&dir));
     disk.and_then(|disk| Ledger::open(&*disk, &name)).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => {
-            Fail::at(target, "the same import is running: wait for its end")
+            Fail::at(target, "the same import is already running: wait for it to finish")
         }
-        _ => Fail::at(&file, format!("{error}; remove this file, or choose another --state")),
+        _ => Fail::at(&file, format!("{error}; remove this file, or choose a different --state")),
     })
 }
 
@@ -257,7 +263,8 @@ fn known_plan(args: &Args, source: &Source, ledger: &Ledger) -> Result<Option<Pl
             Err(Fail::at(
                 &args.source,
                 format!(
-                    "it lies on {now}, but earlier passes have read {before}: mount that, or choose another --state"
+                    "the source is on {now}, but earlier passes read from {before}: mount that \
+                     filesystem, or choose a different --state"
                 ),
             ))
         }
@@ -286,7 +293,7 @@ fn end_dry_run(
     let preview = import.preview(&Bar::new(&args.target, 0, 0), true).map_err(of_target)?;
     match json {
         true => out::json(&serde_json::json!({ "plan": plan, "delete": preview })),
-        false => say!("delete    {} of the target's {} names", preview.deleted, preview.names),
+        false => say!("delete    {} of the target's {} entries", preview.deleted, preview.names),
     }
     Ok(())
 }
@@ -352,9 +359,9 @@ pub(crate) fn run(locator: &Locator, json: bool, args: &Args) -> Result<(), Fail
 fn print(args: &Args, it: &Counts) {
     let [bytes, cloned] = [it.bytes, it.cloned_bytes].map(out::size);
     match args.verify {
-        true => say!("{} names compared", it.names),
+        true => say!("{} entries compared", it.names),
         false => say!(
-            "{} names: {} copied with {bytes} written and {cloned} cloned, {} deleted, {} moved",
+            "{} entries: {} copied ({bytes} written, {cloned} cloned), {} deleted, {} moved",
             it.names,
             it.copied,
             it.deleted,
@@ -367,20 +374,22 @@ fn verdict(args: &Args, counts: &Counts) -> Result<(), Fail> {
     let Counts { failed, changed, conflicts, stopped, .. } = counts;
     Err(Fail::new(match stopped {
         Some(why) => {
-            format!("the import has stopped: {why}; the same command goes on when that is mended")
+            format!("the import stopped: {why}; fix the problem, then run the same command to resume")
         }
         None if *conflicts > 0 => format!(
-            "{conflicts} names have changed in the target and stay, and {} others need another pass: \
-             move the conflicts away or --exclude them, or let --force replace them",
+            "{conflicts} entries changed in the target and were kept, and {} others need another \
+             pass: move the conflicting entries elsewhere, --exclude them, or overwrite them with \
+             --force",
             failed + changed
         ),
         None if failed + changed == 0 => return Ok(()),
         None if args.verify => format!(
-            "{} names differ or cannot be read: import again with --exact",
+            "{} entries differ or cannot be read: import again with --exact",
             failed + changed
         ),
         None => format!(
-            "{failed} names have failed, and {changed} have changed meanwhile: the same command tries them again"
+            "{failed} entries failed, and {changed} changed during the pass: run the same command \
+             to retry them"
         ),
     }))
 }

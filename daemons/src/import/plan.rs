@@ -130,8 +130,8 @@ impl Plan {
     pub fn print(&self, target: &Path) {
         let [bytes, needed, free] = [self.bytes, self.needed_bytes, self.free_bytes].map(out::size);
         let at = |path| plain(&target.join(path).to_string_lossy());
-        say!("source    {} names and {bytes} on {}", self.names, plain(&self.filesystem));
-        say!("space     up to about {needed} with all copies; {free} are free");
+        say!("source    {} entries, {bytes}, on {}", self.names, plain(&self.filesystem));
+        say!("space     up to about {needed} including redundancy; {free} free");
         for Class { name, layout: (data, parity), archive } in self.classes.values() {
             let later = archive.as_ref().map(|it| {
                 format!(
@@ -158,8 +158,8 @@ impl Plan {
         }
         for Export { name, volume, rights: it } in &self.exports {
             let user = it.all_as.map_or(
-                if it.root { "root keeps its rights" } else { "root squashed" }.to_owned(),
-                |(uid, gid)| format!("all as {uid}:{gid}"),
+                if it.root { "root not squashed" } else { "root squashed" }.to_owned(),
+                |(uid, gid)| format!("all users mapped to {uid}:{gid}"),
             );
             let key = if it.has_password {
                 format!("with ./{name}.credential")
@@ -171,7 +171,7 @@ impl Plan {
             say!(
                 "export    {name}: {}, {}, {user}, {key} from {from}",
                 at(volume),
-                if it.writes { "read and write" } else { "read-only" }
+                if it.writes { "read-write" } else { "read-only" }
             );
         }
         self.not_kept.iter().for_each(|line| say!("not kept  {}", plain(line)));

@@ -91,11 +91,11 @@ fn read_exports(file: &Path) -> io::Result<Vec<(usize, exports::Line)>> {
     let read = std::fs::File::open(file)
         .and_then(|it| io::Read::read_to_end(&mut io::Read::take(it, 1 << 20), &mut bytes));
     if read.map_err(|it| named(it.to_string()))? == 1 << 20 {
-        return Err(named("it has a MiB or more: name the master's mfsexports.cfg".to_owned()));
+        return Err(named("the file is too large (1 MiB or more): specify the MooseFS master's mfsexports.cfg".to_owned()));
     }
     let wrong = |number, why| {
         named(format!(
-            "line {number} is not understood, because {why}; correct it in a copy of the file"
+            "cannot parse line {number}: {why}; correct it in a copy of the file"
         ))
     };
     exports::parse(&bytes)
@@ -136,7 +136,7 @@ pub fn run(args: &Args, source: &Source, cluster: &Cluster, clock: &Clock) -> io
     plan.needed_bytes = (stored / u64::from(data)).saturating_mul((data + parity).into());
     plan.warnings.extend((counts.failed > 0).then(|| {
         format!(
-            "{} names could not be read, so the plan may lack what lies below them",
+            "{} entries could not be read, so the plan may not cover their contents",
             counts.failed
         )
     }));
@@ -144,7 +144,7 @@ pub fn run(args: &Args, source: &Source, cluster: &Cluster, clock: &Clock) -> io
         system().xattr_names(top).unwrap_or_default().into_iter().filter(|it| !is_kept(it));
     plan.not_kept.extend(foreign.map(|name| {
         format!(
-            "the attribute {}, which belongs to the source's filesystem",
+            "the extended attribute {}, which is specific to the source filesystem",
             String::from_utf8_lossy(&name)
         )
     }));
@@ -158,7 +158,7 @@ pub fn run(args: &Args, source: &Source, cluster: &Cluster, clock: &Clock) -> io
         plan.not_kept.extend(
             lines
                 .is_none()
-                .then(|| "the exports: name the master's mfsexports.cfg with --exports".to_owned()),
+                .then(|| "the exports: specify the MooseFS master's mfsexports.cfg with --exports".to_owned()),
         );
         lines
             .into_iter()
@@ -167,8 +167,9 @@ pub fn run(args: &Args, source: &Source, cluster: &Cluster, clock: &Clock) -> io
         plan.add_flags(top)?;
     }
     let may_split = linked > 0 && plan.volumes.keys().any(|path| !path.is_empty());
-    plan.not_kept.extend(may_split.then(|| format!("hard links between two volumes, if any of {linked} linked names are such; each is named")));
-    plan.not_kept.push("ctimes, times of birth and inode numbers".to_owned());
+    plan.not_kept.extend(may_split.then(|| format!("hard links that cross volumes, if there are \
+         any among the {linked} hard-linked entries; each one will be listed")));
+    plan.not_kept.push("ctimes, birth times and inode numbers".to_owned());
     let lacks_room = plan.needed_bytes > plan.free_bytes && !args.r#move;
     plan.warnings
         .extend(lacks_room.then(|| "the files may not fit: add disks, or see --move".to_owned()));
@@ -186,7 +187,8 @@ pub fn trash_warning(args: &Args, source: &Source) -> io::Result<Option<String>>
         .filter_map(|it| it.0.parse::<u64>().ok())
         .max()
         .filter(|it| *it > 0);
-    Ok(longest.map(|it| format!("the source's trash keeps moved bytes for up to {it} s: run `mfssettrashtime -r 0` on the source")))
+    Ok(longest.map(|it| format!("the source's trash retains moved data for up to {it} s: run \
+         `mfssettrashtime -r 0` on the source")))
 }
 
 impl Plan {
@@ -195,7 +197,8 @@ impl Plan {
         for theirs in moosefs::count(top, "mfsgetsclass")?.into_keys() {
             let unknown = || {
                 io::Error::other(format!(
-                    "class {theirs} of `mfslistsclass -l` is not understood; --plain imports without the tools"
+                    "cannot parse class {theirs} in the output of `mfslistsclass -l`; use --plain \
+                     to import without the MooseFS tools"
                 ))
             };
             let fields = all.get(&theirs).ok_or_else(unknown)?;
@@ -210,7 +213,8 @@ impl Plan {
                 .unwrap_or((1, layout.1.min(cluster.servers.max(1) - 1)));
             lost.extend((fitting != layout).then(|| {
                 format!(
-                    "its {} copies, because {name} exists or chunkservers are too few",
+                    "its {} replicas, because {name} already exists or there are too few \
+                     chunkservers",
                     layout.1 + 1
                 )
             }));
@@ -230,7 +234,7 @@ impl Plan {
             let wide = archive.take_if(|it| it.layout.0 + it.layout.1 > cluster.servers);
             lost.extend(wide.map(|it| {
                 format!(
-                    "its archive as {}+{}, because there are {} chunkservers",
+                    "its {}+{} archive layout, because there are only {} chunkservers",
                     it.layout.0, it.layout.1, cluster.servers
                 )
             }));
@@ -293,10 +297,10 @@ impl Plan {
         line: exports::Line,
     ) -> io::Result<()> {
         let lost = match line.path.as_ref().map(|it| it.strip_prefix(prefix)) {
-            None => vec!["all of it, because the trash needs no mount here".to_owned()],
-            Some(_) if let Some(why) = line.refusal => vec![format!("all of it, because {why}")],
+            None => vec!["the whole line, because the MooseNG trash needs no separate mount".to_owned()],
+            Some(_) if let Some(why) = line.refusal => vec![format!("the whole line, because {why}")],
             Some(Ok(path)) if source.excluded.covers(path) => {
-                vec!["all of it, because its directory is excluded".to_owned()]
+                vec!["the whole line, because its directory is excluded".to_owned()]
             }
             Some(Ok(path)) if self.volume(&source.top, path)?.is_some() => {
                 // The name stays when lines are added to the file.
@@ -320,7 +324,7 @@ impl Plan {
                 });
                 line.lost
             }
-            Some(_) => vec!["all of it, because its path is no directory in the source".to_owned()],
+            Some(_) => vec!["the whole line, because its path is not a directory in the source".to_owned()],
         };
         self.not_kept.extend(
             (!lost.is_empty())
@@ -333,14 +337,15 @@ impl Plan {
         let mut flags = moosefs::count(top, "mfsgeteattr")?;
         self.has_snapshots = flags.remove("snapshot").is_some();
         self.not_kept
-            .extend(flags.iter().map(|(flag, count)| format!("the flag {flag} of {count} inodes")));
+            .extend(flags.iter().map(|(flag, count)| format!("the {flag} flag on {count} inodes")));
         let times = Vec::from_iter(
             moosefs::count(top, "mfsgettrashtime")?
                 .iter()
                 .map(|(time, count)| format!("{time} s for {count} inodes")),
         );
         self.not_kept.push(format!(
-            "the trash, and its times ({}): a volume has the cluster's time or no trash",
+            "the trash and its retention times ({}): a volume either uses the cluster's retention \
+             time or has no trash",
             times.join(", ")
         ));
         Ok(())

@@ -10,7 +10,7 @@ use std::path::Path;
 /// Writes the state of the stopped master to `file`, as a backup.
 pub(super) async fn run(plan: &MasterPlan, file: &Path, before: Option<u64>) -> Result<(), Fail> {
     let name = file.file_name().and_then(|name| name.to_str()).filter(|_| !file.is_dir());
-    let name = name.ok_or_else(|| Fail::usage("--export needs the name of a file, in UTF-8"))?;
+    let name = name.ok_or_else(|| Fail::usage("--export requires a file name in valid UTF-8"))?;
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
     let target =
         RealDisk::open(dir.unwrap_or(Path::new("."))).map_err(|error| Fail::at(file, error))?;
@@ -23,7 +23,7 @@ pub(super) async fn run(plan: &MasterPlan, file: &Path, before: Option<u64>) -> 
         say!("{failure}");
     }
     say!(
-        "{}: the state after log entry {}; it has the cluster's keys",
+        "{}: exported the metadata up to log entry {}; the file contains the cluster's secret keys",
         file.display(),
         saved.index.get()
     );

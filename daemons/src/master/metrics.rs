@@ -201,60 +201,60 @@ fn disks(status: &StatusReply) -> impl Iterator<Item = &pb::DiskStatus> {
 }
 
 pub(crate) const METRICS: &[Metric<Sample>] = metric_list! {
-    Gauge master_info [version] "Always 1." |_| vec![by(VERSION, 1)];
-    Gauge master_leads [] "1 if this master is the leader and ready to answer, otherwise 0." |now| one(now.leads.into());
-    Gauge master_applied_index [] "Index of the last log entry that this master has applied." |now| one(now.applied_index);
-    Gauge master_tables [state] "1 for the state of this master's tables: sound, disputed, damaged, corrupt or halted." Sample::tables;
-    Counter master_table_repairs [] "Times that this master has repaired its tables." |now| one(now.report.repairs);
-    Gauge master_scrub_age_seconds [] "Time since the last scrub of the tables has ended; absent before the first."
+    Gauge master_info [version] "Master version, as a label. The value is always 1." |_| vec![by(VERSION, 1)];
+    Gauge master_leads [] "1 if this master is the leader and ready to serve requests, otherwise 0." |now| one(now.leads.into());
+    Gauge master_applied_index [] "Index of the last log entry applied by this master." |now| one(now.applied_index);
+    Gauge master_tables [state] "1 for the current state of this master's metadata database: `sound` (healthy), `disputed`, `damaged`, `corrupt` or `halted`." Sample::tables;
+    Counter master_table_repairs [] "Number of times this master repaired its metadata database." |now| one(now.report.repairs);
+    Gauge master_scrub_age_seconds [] "Time since the last scrub of the metadata database finished; absent until the first scrub finishes."
         |now| now.report.scrubbed_ms.map_or(Vec::new(), |ms| one(ms / 1000));
-    Gauge master_log_sync_microseconds [] "Usual time of a sync of the log." |now| one(now.fitness().sync_us);
-    Gauge master_spare_bytes [] "Disk space that new metadata can use before this master's disk counts as nearly full." |now| one(now.fitness().spare_bytes);
-    Gauge master_callers [role] "Chunkservers and mounts that reach this master; absent while it cannot tell." Sample::callers;
-    OldCounter master_log_fsyncs [] "Calls of fdatasync for the log." |now| one(now.log.fsyncs);
+    Gauge master_log_sync_microseconds [] "Typical latency of a log sync." |now| one(now.fitness().sync_us);
+    Gauge master_spare_bytes [] "Disk space left for new metadata before this master's disk is considered nearly full." |now| one(now.fitness().spare_bytes);
+    Gauge master_callers [role] "Chunkservers and clients that can reach this master; absent while the number is unknown." Sample::callers;
+    OldCounter master_log_fsyncs [] "Number of fdatasync calls on the log." |now| one(now.log.fsyncs);
     OldCounter master_log_entries [] "Entries appended to the log." |now| one(now.log.entries);
     OldCounter master_log_bytes [] "Bytes written to the log." |now| one(now.log.log_bytes);
-    OldCounter master_operations [] "Operations applied; each operation of a batch counts." |now| one(now.log.operations);
-    Histogram master_call_seconds [call] "Time to apply a batch of operations, or to answer queries."
+    OldCounter master_operations [] "Metadata operations applied, counting each operation in a batch." |now| one(now.log.operations);
+    Histogram master_call_seconds [call] "Latency of applying a batch of operations or answering queries."
         |now| vec![(vec!["batch".into()], Value::Times(now.batches)), (vec!["query".into()], Value::Times(now.queries))];
-    Gauge master_copies_behind_bytes [] "On the leader: committed bytes that still wait for their copy, summed over all regions."
+    Gauge master_copies_behind_bytes [] "Committed bytes still waiting for remote replication, summed over all regions. Reported by the leader."
         |now| one(now.behind.iter().map(|region| region.behind_bytes).sum());
-    Gauge master_copies_behind_seconds [] "On the leader: seconds by which the copies are behind, in the region that lags most."
+    Gauge master_copies_behind_seconds [] "Replication lag of the region that is furthest behind. Reported by the leader."
         |now| one(now.behind.iter().map(|region| region.behind_ms / 1000).max().unwrap_or(0));
-    Gauge cluster_problems [check, severity] "Findings of each check. A master that knows no leader serves those that it has."
+    Gauge cluster_problems [check, severity] "Problems found by each health check. A master that has no leader reports only the checks that found a problem."
         Sample::problems;
-    Gauge cluster_masters [state] "Masters that are answering or silent."
+    Gauge cluster_masters [state] "Masters by state: `answering` or `silent` (unreachable)."
         |now| now.led(|it| [("answering", true), ("silent", false)].map(|(name, answers)| {
             by(name, it.masters.iter().filter(|master| master.answers == answers).count() as u64)
         }).into());
-    Gauge cluster_servers [state] "Chunkservers that are active, draining, absent or dead." |now| now.counted(servers);
-    Gauge cluster_disks [state] "Working and failed disks of the chunkservers that answer."
+    Gauge cluster_servers [state] "Chunkservers by state: `active`, `draining`, `absent` or `dead`." |now| now.counted(servers);
+    Gauge cluster_disks [state] "Disks of reachable chunkservers by state: `working` or `failed`."
         |now| now.counted(|it| [("working", false), ("failed", true)].map(|(name, failed)| {
             by(name, disks(it).filter(|disk| disk.failed == failed).count() as u64)
         }).into());
-    Gauge cluster_chunks [state] "Chunks that are whole, under_replicated, unreadable or deleting." |now| now.counted(chunks);
-    Gauge cluster_chunks_below_policy [] "Chunks that crowd a failure domain, or lie in the wrong region."
+    Gauge cluster_chunks [state] "Chunks by state: `whole`, `under_replicated`, `unreadable` or `deleting`." |now| now.counted(chunks);
+    Gauge cluster_chunks_below_policy [] "Chunks that have too many replicas in one failure domain, or are stored in the wrong region."
         |now| now.counted(|it| one(it.below_policy));
-    Gauge cluster_file_bytes [] "Bytes in all files, also in those of the trash." |now| now.led(|it| one(it.bytes));
-    Gauge cluster_free_bytes [] "Bytes that would fit in new files of the default class." |now| now.counted(|it| one(it.free_bytes));
-    Gauge cluster_inodes [] "Files, directories and other inodes." |now| now.led(|it| one(it.inodes));
-    Gauge cluster_backup_age_seconds [] "Age of the newest backup; absent if there is none."
+    Gauge cluster_file_bytes [] "Total size of all files, including those in the trash." |now| now.led(|it| one(it.bytes));
+    Gauge cluster_free_bytes [] "Free space for new files in the default storage class." |now| now.counted(|it| one(it.free_bytes));
+    Gauge cluster_inodes [] "Number of files, directories and other inodes." |now| now.led(|it| one(it.inodes));
+    Gauge cluster_backup_age_seconds [] "Age of the latest metadata backup; absent if there is none."
         |now| now.led(|it| it.upkeep.as_ref().and_then(|it| it.backup_age_ms).map_or(Vec::new(), |ms| one(ms / 1000)));
-    Gauge cluster_copy_age_seconds [volume, store] "Age of a volume's newest copy in a store; absent until `mooseng send` has finished one."
+    Gauge cluster_copy_age_seconds [volume, store] "Age of a volume's latest off-site backup in a repository (the `store` label); absent until `mooseng send` completes a backup."
         |now| now.led(copies);
-    Gauge cluster_waiting_bytes [work] "Bytes that wait for freeing, balancing, moving into other chunks, tiering to another kind of disk, or repairing." |now| now.counted(waiting);
-    Gauge cluster_history_bytes [kept_by] "Bytes that only the trash keeps, and those that snapshots keep at most."
+    Gauge cluster_waiting_bytes [work] "Bytes waiting for background maintenance: `freeing`, `balancing`, `moving` (into other chunks), `tiering` (to a different device class) or `repairing`." |now| now.counted(waiting);
+    Gauge cluster_history_bytes [kept_by] "Bytes retained only by the trash, and an upper bound on the bytes retained by snapshots."
         |now| now.led(|it| it.history.iter().flat_map(|it| [by("trash", it.trash_bytes), by("snapshots", it.snapshot_bytes)]).collect());
-    Gauge cluster_quota_used [volume, unit] "Bytes or inodes that a volume with a quota uses." |now| now.led(|it| quotas(it, |it| it.used));
-    Gauge cluster_quota_limit [volume, unit] "Bytes or inodes that it may use." |now| now.led(|it| quotas(it, |it| it.limit));
-    Gauge cluster_owner_quota_used [volume, kind, id, unit] "Bytes or inodes that a user or group with a quota uses in a volume." |now| now.led(|it| owner_quotas(it, |it| it.used));
-    Gauge cluster_owner_quota_limit [volume, kind, id, unit] "Bytes or inodes that it may use there." |now| now.led(|it| owner_quotas(it, |it| it.limit));
-    Counter cluster_volume_calls [volume, call] "Operations and queries in a volume under this leader. Volumes beyond the first 256 count as `others`."
+    Gauge cluster_quota_used [volume, unit] "Bytes or inodes used by a volume that has a quota." |now| now.led(|it| quotas(it, |it| it.used));
+    Gauge cluster_quota_limit [volume, unit] "A volume's quota, in bytes or inodes." |now| now.led(|it| quotas(it, |it| it.limit));
+    Gauge cluster_owner_quota_used [volume, kind, id, unit] "Bytes or inodes used in a volume by a user or group that has a quota." |now| now.led(|it| owner_quotas(it, |it| it.used));
+    Gauge cluster_owner_quota_limit [volume, kind, id, unit] "A user's or group's quota in a volume, in bytes or inodes." |now| now.led(|it| owner_quotas(it, |it| it.limit));
+    Counter cluster_volume_calls [volume, call] "Metadata operations and queries per volume since the current leader was elected. Volumes beyond the first 256 are grouped as `others`."
         |now| now.led(|it| volume_loads(it, |it| [("operation", it.operations), ("query", it.queries)]));
-    Counter cluster_volume_bytes [volume, direction] "Bytes that programs have read and written there."
+    Counter cluster_volume_bytes [volume, direction] "Bytes read and written by applications per volume since the current leader was elected."
         |now| now.led(|it| volume_loads(it, |it| [("read", it.read_bytes), ("written", it.written_bytes)]));
-    Gauge cluster_load_limit [volume, unit] "The calls, read_bytes or written_bytes that a volume with such a limit may use in a second." |now| now.led(rates);
-    Gauge cluster_sessions [] "Sessions of mounts." |now| now.led(|it| one(it.sessions));
-    Gauge cluster_gateways [] "Those of them that belong to gateways of S3, one for each export that a gateway serves."
+    Gauge cluster_load_limit [volume, unit] "A volume's rate limit per second, in `calls` (metadata operations), `read_bytes` or `written_bytes`." |now| now.led(rates);
+    Gauge cluster_sessions [] "Client sessions." |now| now.led(|it| one(it.sessions));
+    Gauge cluster_gateways [] "S3 gateway sessions. A gateway has one session for each export that it serves."
         |now| now.led(|it| one(it.mounts.iter().flat_map(|mount| &mount.report).filter(|report| report.is_gateway).count() as u64));
 };

@@ -8,7 +8,11 @@ use clap::{Arg, Command, CommandFactory};
 fn describe(page: &mut Page, above: &[&str], command: &Command) {
     let words = [above, &[command.get_name()]].concat();
     page.heading(2 + above.len(), &words.join(" "));
-    page.paragraph(&format!("{}.", command.get_about().expect("a command has a description")));
+    let about = command.get_long_about().or(command.get_about());
+    let about = about.expect("a command has a description").to_string();
+    for paragraph in about.split("\n\n") {
+        page.paragraph(&with_full_stop(paragraph));
+    }
     let usage = command.clone().render_usage().to_string();
     page.code("text", usage.trim_start_matches("Usage: "));
     // Flags of all commands are listed once, with their program.
@@ -24,10 +28,19 @@ fn describe(page: &mut Page, above: &[&str], command: &Command) {
     }
 }
 
+fn with_full_stop(text: &str) -> String {
+    format!("{}.", text.trim_end().trim_end_matches('.'))
+}
+
 fn item(arg: &Arg) -> String {
     let short = arg.get_short().filter(|_| arg.get_long().is_some());
     let short = short.map(|letter| format!("`-{letter}`, ")).unwrap_or_default();
-    let help = arg.get_help().unwrap_or_else(|| panic!("{arg} has no description"));
+    let help = arg.get_long_help().or(arg.get_help());
+    let help = help.unwrap_or_else(|| panic!("{arg} has no description")).to_string();
+    let help = match help.split_once("\n\n") {
+        Some((summary, details)) => format!("{} {details}", with_full_stop(summary)),
+        None => help,
+    };
     let mut text = format!("{short}`{arg}`: {help}");
     if arg.get_action().takes_values() {
         let values = arg.get_possible_values();
@@ -48,13 +61,13 @@ fn the_page_lists_the_commands_and_flags_of_the_programs() {
     page.paragraph(
         "MooseNG has four programs: [`mooseng`](#mooseng) for administration, and the daemons \
          [`mooseng-master`](#mooseng-master), [`mooseng-chunkserver`](#mooseng-chunkserver) and \
-         [`mooseng-mount`](#mooseng-mount). Each takes `--help` and `--version`. The flags that are \
-         listed for `mooseng` itself may also follow its commands. A flag wins over the \
+         [`mooseng-mount`](#mooseng-mount). Each accepts `--help` and `--version`. The flags \
+         listed for `mooseng` itself can also be placed after a subcommand. Flags override the \
          [configuration](configuration.md).",
     );
     page.paragraph(
-        "A program that cannot go on prints one line. Its exit code is 2 if the command line or the \
-         configuration is wrong, and 1 for other failures.",
+        "On a fatal error, a program prints a one-line message. The exit code is 2 for an invalid \
+         command line or configuration, and 1 for any other failure.",
     );
     let programs = [
         cli::Cli::command(),

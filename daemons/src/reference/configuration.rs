@@ -137,12 +137,12 @@ fn conditions() -> Vec<String> {
 fn limits(page: &mut Page) {
     page.heading(2, "`[limits]`");
     page.paragraph(
-        "Each value is a whole number: milliseconds if the key has `_ms` in its name, bytes if it has \
-         `_bytes`, and otherwise a count, or 0 and 1 for off and on. A time or a size may instead be a \
-         string with a unit, such as `\"30s\"`, `\"1h30m\"` or `\"64M\"`; units of bytes are powers of 1024. \
-         A switch may also be `true` or `false`. The lists show each key with its default. A value outside \
-         of its range is moved to the nearest one that works, and the program says so when it starts. A \
-         deadline of 0 is refused.",
+        "Each value is an integer: milliseconds if the key contains `_ms`, bytes if it contains \
+         `_bytes`, and otherwise a count, or 0 or 1 for off or on. A duration or size can also be \
+         a string with a unit, such as `\"30s\"`, `\"1h30m\"` or `\"64M\"`; size units are powers \
+         of 1024. A switch can also be `true` or `false`. The lists show each key with its \
+         default. An out-of-range value is clamped to the nearest valid one, and the program logs \
+         a warning at startup. A timeout of 0 is rejected.",
     );
     let fields = fields(&source("src/core/limits.rs"), "Limits");
     let mut listed = 0;
@@ -159,10 +159,10 @@ fn limits(page: &mut Page) {
     assert_eq!(listed, KEYS.len(), "the fields of some keys were not found");
     page.heading(3, "Conditions");
     page.paragraph(
-        "A small `chunk_bytes` also lowers `append_bytes_max` to one chunk, and `dirty_bytes_max` to \
-         eight. Give all processes the same `attr_ttl_ms`, or a mount a lower one: with a higher one \
-         the mount may use a name after its file is gone. A program refuses to start unless these \
-         conditions hold:",
+        "A small `chunk_bytes` also lowers `append_bytes_max` to the size of one chunk, and \
+         `dirty_bytes_max` to the size of eight. Use the same `attr_ttl_ms` for all processes, or \
+         a lower value on a client: with a higher value, the client may use a cached directory \
+         entry after its file is gone. A program refuses to start unless these conditions hold:",
     );
     page.list(conditions());
 }
@@ -171,15 +171,16 @@ fn limits(page: &mut Page) {
 fn the_page_lists_the_settings_of_the_programs() {
     let mut page = Page::new("Configuration");
     page.paragraph(&format!(
-        "A program takes each setting from its [flag](commands.md), else from the environment, else \
-         from the configuration file; otherwise the setting has its default. The file is the one that \
-         `--config` names, or without that flag `{DEFAULT_FILE}` if it exists. It is TOML in UTF-8, \
-         and no key is required. An unknown section or key is an error."
+        "A [flag](commands.md) overrides the environment, which overrides the configuration file, \
+         which overrides the default. Programs read the file specified with `--config`, or \
+         otherwise `{DEFAULT_FILE}` if it exists. The file is TOML in UTF-8, and all keys are \
+         optional. An unknown section or key is an error."
     ));
     page.paragraph(
-        "The environment variable `MOOSENG_SECTION__KEY` sets a key, with commas between the items of \
-         a list: `MOOSENG_NODE__DATA_DIRS=/srv/a,/srv/b` sets `data_dirs` in `[node]`. Users keep their \
-         credentials in `$MOOSENG_CREDENTIALS`, `$XDG_CONFIG_HOME/mooseng` or else `~/.config/mooseng`.",
+        "The environment variable `MOOSENG_SECTION__KEY` sets a key. Separate list items with \
+         commas: `MOOSENG_NODE__DATA_DIRS=/srv/a,/srv/b` sets `data_dirs` in `[node]`. A user's \
+         credentials are stored in `$MOOSENG_CREDENTIALS` if it is set, otherwise in \
+         `$XDG_CONFIG_HOME/mooseng` or `~/.config/mooseng`.",
     );
     sections(&mut page);
     limits(&mut page);

@@ -24,8 +24,8 @@ fn the_page_lists_the_checks_and_the_metrics_of_the_daemons() {
     let mut page = Page::new("Checks and metrics");
     page.heading(2, "Checks");
     page.paragraph(
-        "`mooseng status`, `mooseng health`, events, the metric `mooseng_cluster_problems`, the alerts and the \
-         page of `mooseng ui` all show the findings of these checks.",
+        "`mooseng status`, `mooseng health`, events, the `mooseng_cluster_problems` metric, the \
+         alerts and the dashboard (`mooseng ui`) all report the results of these checks.",
     );
     page.list(
         CHECKS
@@ -34,22 +34,23 @@ fn the_page_lists_the_checks_and_the_metrics_of_the_daemons() {
     );
     page.heading(2, "Master");
     page.paragraph(
-        "[Monitor](../guide/monitor.md#prometheus) tells how to switch metrics on. Counters and histograms begin at \
-         0 when their daemon starts. Only the leader serves the metrics `mooseng_cluster_…`, as of its last check, \
-         and it leaves out what it does not know.",
+        "[Monitor](../guide/monitor.md#prometheus) explains how to enable metrics. Counters and \
+         histograms reset to 0 when their daemon starts. Only the leader serves the \
+         `mooseng_cluster_…` metrics. They reflect its latest health check, and unknown values \
+         are omitted.",
     );
     page.list(crate::master::metrics::METRICS.iter().map(item));
     page.heading(2, "Chunkserver");
     page.list(crate::chunkserver::metrics::METRICS.iter().map(item));
     page.heading(2, "Mount");
     page.list(mooseng_mount::metrics::METRICS.iter().map(item));
-    page.heading(2, "Node of Kubernetes");
+    page.heading(2, "Kubernetes node");
     page.paragraph(
-        "The driver serves the metrics of each mount on its node, apart from those about the kernel's requests. \
-         All series have the labels `claim` and `export`.",
+        "The CSI driver serves the metrics of each mount on its node, except the kernel request \
+         metrics. All series have the `claim` and `export` labels.",
     );
     page.list(mooseng_csi::metrics::METRICS.iter().map(item));
-    page.heading(2, "Gateway");
+    page.heading(2, "S3 gateway");
     page.list(mooseng_s3::metrics::METRICS.iter().map(item));
     page.compare("docs/reference/metrics.md");
 }
@@ -59,17 +60,17 @@ const OTHER_ALERTS: &str = r#"      - alert: MooseNGDaemonDown
         expr: up{job=~"mooseng.*"} == 0
         for: 5m
         labels: { severity: warning }
-        annotations: { summary: "Prometheus gets no metrics from {{ $labels.instance }}." }
+        annotations: { summary: "Prometheus cannot scrape metrics from {{ $labels.instance }}." }
       - alert: MooseNGClaimSilent
         expr: mooseng_mount_answers == 0
         for: 5m
         labels: { severity: warning }
-        annotations: { summary: "The mount of the claim {{ $labels.claim }} does not answer." }
+        annotations: { summary: "The mount for claim {{ $labels.claim }} is not responding." }
       - alert: MooseNGNotWatched
         expr: absent(mooseng_cluster_problems)
         for: 1m
         labels: { severity: critical }
-        annotations: { summary: "No master tells Prometheus the state of the cluster." }
+        annotations: { summary: "No master is reporting the cluster's health to Prometheus." }
 "#;
 
 #[test]
@@ -88,7 +89,7 @@ fn each_check_that_finds_a_problem_has_an_alert() {
             ["chunks_under_replicated", "chunks_below_policy", "not_counted"].contains(&check.name);
         rules += &format!(
             "      - alert: MooseNG{name}\n        expr: max without (instance) (mooseng_cluster_problems{{check=\"{}\"}}) > 0\n        \
-             for: {}\n        labels: {{ severity: {} }}\n        annotations: {{ summary: \"{} `mooseng health` names the remedy.\" }}\n",
+             for: {}\n        labels: {{ severity: {} }}\n        annotations: {{ summary: \"{} Run `mooseng health` for the remedy.\" }}\n",
             check.name,
             if waits { "15m" } else { "15s" },
             if severity == "critical" { severity } else { "warning" },

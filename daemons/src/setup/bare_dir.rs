@@ -47,7 +47,8 @@ pub fn lock(dir: &Path) -> Result<(), Fail> {
              to see them, run `systemctl stop {dir}`"
         ),
         Err(error) => eprintln!(
-            "warning: {dir} cannot be made immutable ({error}), so it accepts files while it is not mounted"
+            "warning: cannot make {dir} immutable ({error}), so files can be written to it while \
+             it is not mounted"
         ),
     }
     Ok(())

@@ -64,8 +64,8 @@ fn choose_master_dir(
     let other = before.node.data_dir.as_ref().filter(|it| **it != dir && dirs::is_in_use(it));
     if let Some(other) = other {
         return Err(Fail::usage(format!(
-            "this machine's master has its data in {}, which setup does not change: run `mooseng setup \
-             --leave master`, and then join with --master-disk",
+            "this machine's master stores its data in {}, and setup cannot move it: run `mooseng \
+             setup --leave master`, then join again with --master-disk",
             other.display()
         )));
     }
@@ -83,7 +83,7 @@ fn choose_disks(
         let dir = dirs::on_disk(disk, "mooseng", wanted.args.allow_root_disk)?;
         if typed.contains(&dir) {
             return Err(Fail::usage(format!(
-                "--disk {} is there twice: name each disk once",
+                "--disk {} appears twice: specify each disk only once",
                 disk.display()
             )));
         }
@@ -97,8 +97,9 @@ fn choose_disks(
         Vec::from_iter(present.iter().chain(added))
     } else if !added.is_empty() && has_joined(NodeRole::Chunkserver, before) {
         return Err(Fail::usage(format!(
-            "{DEFAULT_FILE} has data_dirs = {present:?}, but these hold no data: mount those disks, or if \
-             they are lost, run `systemctl disable --now mooseng-chunkserver` first"
+            "{DEFAULT_FILE} has data_dirs = {present:?}, but these directories contain no data: \
+             mount the disks or, if they are lost, run `systemctl disable --now \
+             mooseng-chunkserver` first"
         )));
     } else {
         // The directories of a join that has failed give way.
@@ -115,8 +116,9 @@ fn choose_disks(
 fn check_own_disk(dir: &Path, present: &[PathBuf]) -> Result<(), Fail> {
     let key_in = |dirs: &[PathBuf]| credentials::of_daemon(dirs).map(|it| it.key());
     if dirs::is_in_use(dir) && key_in(&[dir.to_owned()]) != key_in(present) {
-        let why = "this disk has data of another chunkserver, or was removed from this one: see \
-                   `mooseng chunkserver add-disk` and `mooseng-chunkserver --adopt-disk`, or empty it";
+        let why = "this disk contains another chunkserver's data, or was removed from this \
+             chunkserver: see `mooseng chunkserver add-disk` and `mooseng-chunkserver \
+             --adopt-disk`, or wipe the disk";
         return Err(Fail::at(dir, why));
     }
     Ok(())

@@ -19,21 +19,23 @@ const CLOSED: [&str; 5] = ["/usr", "/boot", "/etc", "/tmp", "/var/tmp"];
 /// itself, it stands for that.
 pub fn on_disk(typed: &Path, name: &str, may_be_on_root: bool) -> Result<PathBuf, Fail> {
     let refused = |why: &str| Fail::usage(format!("{}: {why}", typed.display()));
-    let failed = |error| refused(&format!("{error}; name a directory where a disk is mounted"));
+    let failed = |error| refused(&format!("{error}; specify a disk's mount point"));
     let disk = typed.canonicalize().map_err(failed)?;
     if !disk.is_dir() {
         return Err(refused(
-            "this is no directory, and setup formats nothing: make a filesystem, mount it, and name the mount point",
+            "not a directory, and setup does not format disks: create a filesystem, mount it, and \
+             specify the mount point",
         ));
     }
     if let Some(closed) = CLOSED.iter().find(|it| disk.starts_with(it)) {
         return Err(refused(&format!(
-            "the daemons cannot write below {closed}: mount the disk elsewhere, such as below /srv"
+            "the daemons cannot write under {closed}: mount the disk elsewhere, for example under \
+             /srv"
         )));
     }
     if disk.to_str().is_none() {
         return Err(refused(
-            "the configuration holds only paths in UTF-8: mount the disk elsewhere",
+            "the configuration file supports only UTF-8 paths: mount the disk elsewhere",
         ));
     }
     let mount = mountinfo::containing(&disk).map_err(failed)?;
@@ -41,24 +43,25 @@ pub fn on_disk(typed: &Path, name: &str, may_be_on_root: bool) -> Result<PathBuf
     if let Some((mount, root)) = mount.zip(root) {
         if mount.device == root.device && !may_be_on_root {
             return Err(refused(
-                "this lies on the root filesystem: mount its disk first, or add --allow-root-disk",
+                "this directory is on the root filesystem: mount the disk first, or add \
+                 --allow-root-disk",
             ));
         }
         if ["tmpfs", "ramfs", "devtmpfs", mooseng_fuse::KIND].contains(&&*mount.kind) {
             return Err(refused(&format!(
-                "this lies on {}: name a directory on a local disk",
+                "this directory is on {}: specify a directory on a local disk",
                 mount.kind
             )));
         }
     }
     if rustix::fs::statvfs(&disk).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY)) {
-        return Err(refused("this disk is mounted read-only: check it, and mount it for writing"));
+        return Err(refused("this disk is mounted read-only: check it, then remount it read-write"));
     }
     check_way_to(&disk)?;
 
     let dir = if is_in_use(&disk) { disk } else { disk.join(name) };
     if !is_in_use(&dir) && !dir.join("LOCK").exists() && !is_empty(&dir) {
-        return Err(Fail::at(&dir, "the directory holds other files: move them away"));
+        return Err(Fail::at(&dir, "the directory contains other files: move them elsewhere"));
     }
     Ok(dir)
 }
@@ -76,7 +79,7 @@ fn check_way_to(disk: &Path) -> Result<(), Fail> {
     };
     match disk.ancestors().find(is_closed) {
         Some(dir) => Err(Fail::usage(format!(
-            "the user mooseng may not enter {0}: run `chmod o+x {0}`",
+            "user mooseng cannot access {0}: run `chmod o+x {0}`",
             dir.display()
         ))),
         None => Ok(()),
@@ -90,7 +93,7 @@ pub fn chunkserver_superblock(dirs: &[PathBuf]) -> Result<ChunkDiskSuperblock, F
         codec::read_file(&*disk, "superblock", codec::kind::CHUNK_DISK_SUPERBLOCK).ok()?
     };
     dirs.iter().find_map(read).ok_or_else(|| {
-        Fail::new("no disk of the chunkserver can be read: see `journalctl -u mooseng-chunkserver`")
+        Fail::new("cannot read any of the chunkserver's disks: see `journalctl -u mooseng-chunkserver`")
     })
 }
 
@@ -103,7 +106,7 @@ pub fn aside(dir: &Path) -> PathBuf {
 /// Renames such a directory, so that the machine can join again.
 pub fn set_aside(dir: &Path) -> Result<(), Fail> {
     let renamed = std::fs::rename(dir, aside(dir)).and_then(|()| sync_parent(dir));
-    renamed.map_err(|error| Fail::at(dir, format!("{error}; its daemon has left, so empty it")))
+    renamed.map_err(|error| Fail::at(dir, format!("{error}; its daemon has left the cluster, so empty the directory manually")))
 }
 
 /// Whether a daemon has its data in one of the directories.
@@ -147,7 +150,7 @@ pub fn hand_over(dir: &Path) -> Result<(), Fail> {
     let status = std::process::Command::new("chown").args(["-hR", &owner]).arg(dir).status();
     match status.map_err(|error| Fail::new(format!("chown: {error}")))?.success() {
         true => Ok(()),
-        false => Err(Fail::at(dir, "its owner cannot be changed: check that its disk is writable")),
+        false => Err(Fail::at(dir, "cannot change the owner: check that the disk is writable")),
     }
 }
 

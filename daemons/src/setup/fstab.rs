@@ -90,7 +90,8 @@ pub fn missing_line(fstab: &str, credential: &Path, dir: &Path) -> Result<Option
         None => Ok(Some(format!("{source} {point} mooseng {OPTIONS} 0 0"))),
         Some(present) if present == source => Ok(None),
         Some(other) => Err(Fail::usage(format!(
-            "{FILE} mounts {other} on {point}: remove that line, or name another directory with --mount"
+            "{FILE} already mounts {other} on {point}: remove that line, or specify a different \
+             directory with --mount"
         ))),
     }
 }

@@ -71,7 +71,7 @@ fn mounts_to_remove(wanted: &Wanted, config: &Config) -> Result<Vec<fstab::Line>
     if let Some(own) = own {
         lines.retain(|line| cluster_of(line).is_none_or(|it| it == own.roster().cluster));
     } else if BTreeSet::from_iter(lines.iter().filter_map(cluster_of)).len() > 1 {
-        return Err(Fail::usage("this machine mounts several clusters: name one with --mount DIR"));
+        return Err(Fail::usage("this machine mounts several clusters: select one with --mount DIR"));
     }
     Ok(lines)
 }
@@ -90,8 +90,8 @@ async fn plan_daemon(
             return Ok(Vec::new());
         }
         return Err(Fail::new(format!(
-            "{unit} has no credential in its directories: mount its disks, or remove it with `mooseng {} remove` \
-             on a master and run `systemctl disable --now {unit}`",
+            "{unit} has no credential in its data directories: mount its disks, or remove it with \
+             `mooseng {} remove` on a master and run `systemctl disable --now {unit}`",
             role.word()
         )));
     };
@@ -112,8 +112,9 @@ async fn plan_daemon(
         Ok(None) if is_retired => Vec::new(),
         Ok(None) => {
             return Err(Fail::new(format!(
-                "the masters refuse the key of {unit}: name an administrator's with --credential, or if it was \
-                 removed already, run `systemctl disable --now {unit}` first"
+                "the masters rejected the identity key of {unit}: specify an administrator's \
+                 credential with --credential or, if the daemon was already removed, run \
+                 `systemctl disable --now {unit}` first"
             )));
         }
         Err(fail) => return Err(fail),
@@ -163,7 +164,8 @@ fn check_width(server: u64, status: &Status) -> Result<(), Fail> {
     let needed = (status.default_layout.data + status.default_layout.parity) as usize;
     if others < needed && active().any(|it| it.server == server) {
         return Err(Fail::new(format!(
-            "new files need {needed} chunkservers, and without this one the cluster has {others}: add a chunkserver first"
+            "new files need {needed} chunkservers, but the cluster would have only {others} \
+             without this one: add a chunkserver first"
         )));
     }
     Ok(())
@@ -178,7 +180,7 @@ fn plan_master(own: &Credential, status: &Status) -> Result<Vec<Step>, Fail> {
     let alive = others().filter(|it| it.alive != Some(false)).count();
     if alive * 2 <= others().count() {
         return Err(Fail::new(
-            "without this master the cluster would have no quorum: first add or start other masters",
+            "the cluster would lose quorum without this master: add or start other masters first",
         ));
     }
     Ok(vec![Step::RemoveMaster(member.node), Step::Retire(NodeRole::Master)])
@@ -194,7 +196,7 @@ async fn await_server(masters: &Masters, server: u64) -> Result<Server, Fail> {
         }
         if seam::now() > until {
             return Err(Fail::new(
-                "this machine's chunkserver does not serve: see `journalctl -u mooseng-chunkserver`",
+                "this machine's chunkserver is not up: see `journalctl -u mooseng-chunkserver`",
             ));
         }
         tokio::time::sleep(PAUSE).await;
@@ -215,8 +217,9 @@ pub async fn drain(masters: &Masters, server: u64, skips_retention: bool) -> Res
         }
         if awaits_retention {
             return Err(Fail::new(format!(
-                "all data of s{server} has moved, but recent backups may need its {left} old replicas: repeat this \
-                 command when `mooseng status` calls it drained, or add --skip-retention and make a new backup"
+                "all data was moved off s{server}, but recent metadata backups may still need its \
+                 {left} old replicas: run this command again when `mooseng status` shows it as \
+                 drained, or add --skip-retention and take a new backup"
             )));
         }
 
@@ -224,8 +227,9 @@ pub async fn drain(masters: &Masters, server: u64, skips_retention: bool) -> Res
             least = (left, seam::now());
         } else if seam::now().since(least.1) > STUCK_AFTER {
             return Err(Fail::new(format!(
-                "the drain has {left} replicas left, and does not advance: `mooseng status` says what it waits \
-                 for; it goes on, and this command can be repeated"
+                "the drain is stalled with {left} replicas left: `mooseng status` shows what it \
+                 is waiting for; the drain continues in the background, and you can run this \
+                 command again"
             )));
         }
         tokio::time::sleep(PAUSE).await;
@@ -241,7 +245,8 @@ pub async fn remove_server(masters: &Masters, server: u64) -> Result<(), Fail> {
             Ok(_) => return Ok(()),
             Err(fail) if seam::now() > until => {
                 return Err(Fail::new(format!(
-                    "{fail}; repeat this command, or run `mooseng setup` to start the chunkserver again"
+                    "{fail}; run this command again, or run `mooseng setup` to restart the \
+                     chunkserver"
                 )));
             }
             Err(_) => tokio::time::sleep(PAUSE).await,

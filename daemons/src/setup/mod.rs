@@ -38,75 +38,80 @@ pub(crate) struct Args {
     /// Create a cluster, with this machine as its first master
     #[arg(long, conflicts_with_all = ["join", "join_file"])]
     new: bool,
-    /// Join with a token that `setup --new` or `mooseng invite` has printed; give one for each role
-    /// of this machine
+    /// Join a cluster with a join token from `setup --new` or `mooseng invite`; pass one token for
+    /// each of this machine's roles
     #[arg(long, value_name = "TOKEN", value_delimiter = ',')]
     join: Vec<String>,
-    /// Read tokens from a file, or with - from standard input, so that they do not show in the list
-    /// of processes
+    /// Read join tokens from a file (- for standard input), which keeps them out of the process
+    /// list
     #[arg(long, value_name = "FILE")]
     join_file: Vec<PathBuf>,
-    /// Where a disk for the chunkserver is mounted; its data goes into DIR/mooseng. Repeat the flag
-    /// for each disk. On a chunkserver, this adds the disk
+    /// Mount point of a chunkserver disk; data is stored in DIR/mooseng. Repeat for each disk. On
+    /// an existing chunkserver, this adds the disk
     #[arg(long, value_name = "DIR", value_delimiter = ',', num_args = 1..)]
     disk: Vec<PathBuf>,
-    /// Where a disk for the master is mounted; its data goes into DIR/mooseng-master [default: the
-    /// data is in /var/lib/mooseng]
+    /// Mount point of the master's disk; data is stored in DIR/mooseng-master [default: store the
+    /// data in /var/lib/mooseng]
     #[arg(long, value_name = "DIR")]
     master_disk: Option<PathBuf>,
-    /// Accept a --disk or --master-disk that lies on the root filesystem
+    /// Allow a --disk or --master-disk on the root filesystem
     #[arg(long)]
     allow_root_disk: bool,
-    /// Mount the filesystem on this directory, now and at each boot
+    /// Mount the filesystem on this directory, now and at every boot
     #[arg(long, value_name = "DIR")]
     mount: Option<PathBuf>,
-    /// Where this server stands, such as rack=r1 or region=eu; these labels replace earlier ones
+    /// Location label of this server, such as rack=r1 or region=eu; replaces the existing labels
     #[arg(long, value_name = "LABEL", alias = "labels")]
     label: Vec<String>,
-    /// Addresses by which others reach this server, separated by commas, or `all` [default: all of this
-    /// machine]
+    /// Comma-separated addresses that other machines use to reach this server, or `all` [default:
+    /// all of this machine's addresses]
     #[arg(long, value_name = "HOST")]
     advertise: Option<String>,
-    /// With --new, how files are stored: 1+0 is one copy, 4+2 is four data and two parity shards
-    /// [default: 1+1, two copies]
+    /// With --new: the default layout. 1+0 is a single replica, 4+2 is four data and two parity
+    /// shards [default: 1+1, two replicas]
     #[arg(long, value_name = "K+M", conflicts_with_all = ["join", "join_file"])]
     layout: Option<String>,
-    /// With a master's token: follow the other masters and answer the mounts of this region, but never vote
+    /// With a master join token: join as an observer, which replicates the metadata and serves the
+    /// clients in its region, but never votes
     #[arg(long)]
     observer: bool,
-    /// Make this machine the only master, from a backup or from the newest one in a directory
+    /// Restore a metadata backup, or the latest one in a directory, and make this machine the only
+    /// master
     #[arg(long, value_name = "BACKUP", conflicts_with_all = ["new", "join", "join_file", "survivor"])]
     restore: Option<PathBuf>,
-    /// With --restore: BACKUP is s3://BUCKET/PREFIX, and the newest backup there is meant
+    /// With --restore: treat BACKUP as s3://BUCKET/PREFIX, and restore the latest backup there
     #[arg(long, requires = "restore")]
     newest: bool,
-    /// With --restore: the file with the key of an encrypted backup
+    /// With --restore: the encryption key file for an encrypted backup
     #[arg(long, value_name = "FILE", requires = "restore")]
     key: Option<PathBuf>,
-    /// With --restore: the epoch to begin, if the cluster was restored or went on alone since the backup
+    /// With --restore: the epoch to start, if the cluster was restored or quorum was forced after
+    /// the backup was taken
     #[arg(long, value_name = "NUMBER", requires = "restore")]
     epoch: Option<u64>,
-    /// With --restore: keys that were revoked since the backup, as `mooseng ca list` shows them
+    /// With --restore: identity keys that were revoked after the backup was taken, as shown by
+    /// `mooseng ca list`
     #[arg(long, value_delimiter = ',', value_name = "KEY", requires = "restore")]
     revoke: Vec<String>,
-    /// The majority of the masters is gone for good: make this machine's master the only one. Name the lost
-    /// regions, or lost masters without a region, such as m1,m2
+    /// Force quorum after permanently losing a majority of the masters: make this machine the only
+    /// master. Specify the lost regions, or the lost masters if they have no region, such as m1,m2
     #[arg(long, value_name = "LOST", value_delimiter = ',', conflicts_with_all = ["new", "join", "join_file", "restore", "survivor"])]
     alone: Vec<String>,
-    /// Follow the master with this key, which --restore or --alone has printed
+    /// Follow the master with this identity key, as printed by --restore or --alone
     #[arg(long, value_name = "KEY")]
     survivor: Option<String>,
-    /// Leave the cluster: unmount, drain and remove the chunkserver, and remove the master. Name roles, or
-    /// a mount with --mount, to give up only those
+    /// Leave the cluster: unmount, drain and remove the chunkserver, and remove the master. To
+    /// remove only some of these, specify roles, or one mount with --mount
     #[arg(
         long, value_name = "ROLE", num_args = 0.., value_delimiter = ',', ignore_case = true,
         conflicts_with_all = ["new", "join", "join_file", "disk", "master_disk", "label", "advertise", "layout", "restore", "alone", "survivor", "observer"]
     )]
     leave: Option<Vec<Role>>,
-    /// With --leave: do not wait until the backups no longer need the chunkserver's old replicas
+    /// With --leave: do not wait until metadata backups no longer need the chunkserver's old
+    /// replicas
     #[arg(long, requires = "leave")]
     skip_retention: bool,
-    /// Make all checks and show the steps, but change nothing
+    /// Run all checks and show the steps without changing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -115,7 +120,7 @@ pub(crate) async fn run(locator: &Locator, json: bool, args: Args) -> Result<(),
     let has_needless_credential = locator.credential.is_some() && args.leave.is_none();
     if locator.config.is_some() || has_needless_credential || !locator.grpc.is_empty() {
         return Err(Fail::usage(
-            "setup works on the package's configuration: leave out --config, --credential and --grpc",
+            "setup always uses the package's configuration: omit --config, --credential and --grpc",
         ));
     }
 

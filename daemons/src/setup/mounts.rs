@@ -47,7 +47,7 @@ impl Plan {
 
     fn add_new_mount(&mut self, wanted: &Wanted, dir: &Path) -> Result<(), Fail> {
         let refused = |why| {
-            Err(Fail::usage(format!("--mount {}: {why}; name another directory", dir.display())))
+            Err(Fail::usage(format!("--mount {}: {why}; specify a different directory", dir.display())))
         };
         let table = fstab::read()?;
         let file = self.credential_file(wanted, dir, &fstab::own_lines(&table));
@@ -58,7 +58,7 @@ impl Plan {
             Some(it) if it.kind == "autofs" || Path::new(&it.source) == file => {}
             Some(_) => return refused("another filesystem is mounted there"),
             None if dir.to_str().is_none() => return refused("the path is not UTF-8"),
-            None if dir.exists() && !dir.is_dir() => return refused("this is a file"),
+            None if dir.exists() && !dir.is_dir() => return refused("not a directory"),
             None if (line.is_some() && !dirs::is_empty(dir))
                 || data.any(|it| it.starts_with(dir)) =>
             {
@@ -70,7 +70,8 @@ impl Plan {
         if !file.exists() {
             if !wanted.can_join(NodeRole::Client) {
                 return Err(Fail::usage(
-                    "--mount needs a mount's token: add one from `mooseng invite mount` with --join",
+                    "--mount requires a mount join token: get one with `mooseng invite mount` and \
+                     pass it with --join",
                 ));
             }
             self.steps.push(Step::GetCredential(file));

@@ -133,12 +133,13 @@ impl Plan {
         match DAEMONS.map(|role| self.credential(role)) {
             [Some(own), _] if has_founded || is_first(&own) => Ok(()),
             [None, _] if has_founded => Err(Fail::new(format!(
-                "this machine has created a cluster, but its master's data is missing: mount that disk, join with \
-                 `mooseng invite master`, or restore a backup with --restore; for an empty new cluster remove {}",
+                "this machine already created a cluster, but its master's data is missing: mount \
+                 that disk, rejoin with `mooseng invite master`, or restore a metadata backup \
+                 with --restore; to create a new, empty cluster, remove {}",
                 founding::FILE
             ))),
             [Some(own), _] | [_, Some(own)] => Err(Fail::new(format!(
-                "this machine has joined cluster {}: use --join instead of --new",
+                "this machine already belongs to cluster {}: use --join instead of --new",
                 hex(&own.roster().cluster)
             ))),
             [None, None] => Ok(()),
@@ -219,7 +220,8 @@ impl Plan {
             return Ok(());
         }
         Err(Fail::new(format!(
-            "{} belongs to another cluster, {}: use a token of that cluster, or first run `mooseng setup --leave`",
+            "{} belongs to another cluster, {}: use a join token from that cluster, or run \
+             `mooseng setup --leave` first",
             path.display(),
             hex(&own.roster().cluster)
         )))

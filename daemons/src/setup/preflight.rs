@@ -35,7 +35,8 @@ impl Ports {
             let listener =
                 TcpListener::bind(("::", *port)).or_else(|_| TcpListener::bind(("0.0.0.0", *port)));
             listener.and_then(|it| it.set_nonblocking(true).map(|()| (*port, it))).map_err(|error| {
-                Fail::new(format!("the {} needs TCP port {port}: {error}; stop the program that `ss -ltnp` shows there", role.word()))
+                Fail::new(format!("the {} needs TCP port {port}: {error}; find the process that \
+                     is using it with `ss -ltnp`, and stop it", role.word()))
             })
         };
         ports.iter().map(listen).collect::<Result<_, _>>().map(Ports)
@@ -64,7 +65,7 @@ pub async fn check(
     if open.is_empty() {
         open = reach("master", std::iter::once(masters.to_vec()))
             .await
-            .map_err(|fail| Fail::new(format!("{fail}, or name another master with --masters")))?;
+            .map_err(|fail| Fail::new(format!("{fail}, or specify a different master with --masters")))?;
     }
     let numbers = Vec::from_iter(ports.0.iter().map(|(port, _)| *port));
     let reply = ask(&keeper(token, masters)?, &open, &numbers).await?;
@@ -76,7 +77,8 @@ pub async fn check(
     let closed = Vec::from_iter(closed.map(|(port, _)| format!("TCP port {port}")));
     if !closed.is_empty() {
         return Err(Fail::new(format!(
-            "the masters cannot connect to {} of this machine: allow that in the firewall, or behind NAT give --advertise",
+            "the masters cannot connect to {} on this machine: allow it in the firewall or, \
+             behind NAT, specify --advertise",
             closed.join(" and ")
         )));
     }
@@ -107,8 +109,9 @@ pub async fn check_advertised(hosts: &str, role: NodeRole, config: &Config) -> R
     }
 
     Err(Fail::usage(format!(
-        "--advertise {hosts}: this machine has no such address, and TCP port {port} does not answer there; correct \
-         it, or behind NAT set `advertise` in {DEFAULT_FILE} and restart the daemons"
+        "--advertise {hosts}: this machine has no such address, and TCP port {port} is not \
+         reachable there; correct the address or, behind NAT, set `advertise` in {DEFAULT_FILE} \
+         and restart the daemons"
     )))
 }
 
@@ -147,7 +150,8 @@ fn check_clock(own_ms: u64, leader_ms: u64, most: Duration) -> Result<(), Fail> 
     }
     let way = if own_ms > leader_ms { "ahead of" } else { "behind" };
     Err(Fail::new(format!(
-        "this machine's clock is {} {way} the leading master's: run NTP on both, as with `timedatectl set-ntp true`",
+        "this machine's clock is {} {way} the leader's: enable NTP on both machines, for example \
+         with `timedatectl set-ntp true`",
         span(off_ms)
     )))
 }
@@ -183,8 +187,8 @@ async fn connect(at: String) -> Result<String, String> {
     let why = match tokio::time::timeout(CONNECT, tokio::net::TcpStream::connect(&at)).await {
         Ok(Ok(_)) => return Ok(at),
         Ok(Err(error)) => error.to_string(),
-        Err(_) => "no answer".to_owned(),
+        Err(_) => "connection timed out".to_owned(),
     };
     let port = address::port_of(&at);
-    Err(format!("{at}: {why}; check that it runs, and allow TCP port {port} in the firewall"))
+    Err(format!("{at}: {why}; check that it is running, and allow TCP port {port} in the firewall"))
 }

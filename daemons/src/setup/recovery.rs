@@ -30,7 +30,8 @@ impl Restore {
         self.backup.restore(&self.dir)?;
         dirs::replace(&self.dir.join(ORIGIN_FILE), &self.backup.identity(), 0o644)?;
         eprintln!(
-            "warning: keys that were revoked since the backup are valid again; see `mooseng ca list`"
+            "warning: identity keys revoked after the backup was taken are valid again; see \
+             `mooseng ca list`"
         );
         eprintln!("warning: {S3_WARNING}");
         Ok(())
@@ -69,7 +70,7 @@ pub async fn own_address(cluster: &Locator) -> Result<String, Fail> {
         }
         if seam::now() > until {
             status?;
-            return Err(Fail::new("the master does not lead: see `journalctl -u mooseng-master`"));
+            return Err(Fail::new("the master did not become the leader: see `journalctl -u mooseng-master`"));
         }
         tokio::time::sleep(systemd::PAUSE * 5).await;
     }
@@ -94,8 +95,8 @@ async fn plan_restore(wanted: &Wanted, file: &Path) -> Result<Vec<Step>, Fail> {
         return Ok(Vec::from_iter((!is_running).then_some(Step::Start(NodeRole::Master))));
     }
     if dirs::is_in_use(&dir) {
-        let why = "the directory has a master's data: if that master is to stay, leave out --restore; \
-                   otherwise stop mooseng-master and move the directory away";
+        let why = "the directory already contains a master's data: to keep that master, omit \
+             --restore; otherwise stop mooseng-master and move the directory elsewhere";
         return Err(Fail::at(&dir, why));
     }
 
@@ -117,7 +118,7 @@ async fn plan_restore(wanted: &Wanted, file: &Path) -> Result<Vec<Step>, Fail> {
 async fn plan_alone(wanted: &Wanted, cluster: &Locator) -> Result<Vec<Step>, Fail> {
     let own = own_credential(&Settings::load()?.config()?).ok_or_else(|| {
         Fail::usage(
-            "--alone needs a master on this machine: run it on the one with the longest log",
+            "--alone requires a master on this machine: run it on the master with the longest log",
         )
     })?;
     let has_others = own.roster().masters.iter().any(|master| master.key != own.key());
@@ -133,7 +134,7 @@ async fn foresee_refusal(lost: &[String], own: &Credential, cluster: &Locator) -
     let mut nodes = lost.iter().filter_map(|name| name.strip_prefix('m')?.parse().ok());
     if let Some(node) = nodes.find(|node| !is_known(*node)) {
         return Err(Fail::usage(format!(
-            "--alone: there is no m{node}; see `mooseng master list`"
+            "--alone: there is no master m{node}; see `mooseng master list`"
         )));
     }
 
@@ -141,7 +142,7 @@ async fn foresee_refusal(lost: &[String], own: &Credential, cluster: &Locator) -
     let voters = || status.masters.iter().filter(|master| master.voter);
     if voters().filter(|master| master.alive == Some(true)).count() * 2 > voters().count() {
         return Err(Fail::new(
-            "a majority of the masters still answers: remove a lost one with `mooseng master remove`",
+            "the masters still have quorum: remove a lost master with `mooseng master remove`",
         ));
     }
     Ok(())

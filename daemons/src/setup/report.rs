@@ -73,7 +73,7 @@ impl Report {
         if !self.changed && self.has_left {
             say!("nothing to change: this machine has no such role");
         } else if !self.changed {
-            say!("nothing to change: this machine is set up");
+            say!("nothing to change: this machine is already set up");
         }
         print_invitations(&self.invitations);
         if let Some(verdict) = self.verdict {
@@ -89,11 +89,12 @@ fn after_recovery(wanted: &Wanted, status: &Status) -> Vec<String> {
     let leader = status.masters.iter().find(|it| it.leader).map_or("ADDRESS", |it| &it.address);
     let survivor = wanted.survivor.as_ref().map(|key| format!(" --survivor {key}"));
     let follow = format!(
-        "On each other machine with a chunkserver or a mount:\n  mooseng setup --masters {leader}{}",
+        "On every other machine that runs a chunkserver or a mount:\n  mooseng setup --masters \
+         {leader}{}",
         survivor.unwrap_or_default()
     );
     let is_restoring = status.problems.iter().any(|it| it.check == "restoring");
-    let finish = "Then look at your files, and run `mooseng restore finish`.".to_owned();
+    let finish = "Then check your files and run `mooseng restore finish`.".to_owned();
     [follow].into_iter().chain(is_restoring.then_some(finish)).collect()
 }
 
@@ -102,18 +103,20 @@ fn print_invitations(all: &[Invitation]) {
     let left_ms = first.expires.saturating_mul(1000).saturating_sub(seam::wall_ns() / 1_000_000);
     if left_ms == 0 {
         return say!(
-            "\nThe first tokens have expired. `mooseng invite` prints the command for a new machine."
+            "\nThe initial join tokens have expired. Run `mooseng invite` to get the command for \
+             a new machine."
         );
     }
     say!(
-        "\nRun these commands as root within {}, with your own paths. Keep the tokens secret.",
+        "\nRun these commands as root within {}, substituting your own paths. Keep the tokens \
+         secret.",
         span(left_ms.next_multiple_of(60_000))
     );
     let machines = [
         "the second master",
         "the third master",
         "each chunkserver",
-        "each machine that mounts (its root user can read and change all files)",
+        "each client (its root user can read and modify all files)",
     ];
     for (machine, invitation) in machines.iter().zip(all) {
         say!("On {machine}:\n  {}", invitation.command);
@@ -145,20 +148,23 @@ async fn await_daemons(wanted: &Wanted, plan: &Plan) -> Result<Status, Fail> {
                 return Ok(status);
             }
             (Some(unit), _) if !systemd::is_active(&unit) => {
-                let stopped = Fail::new(format!("{unit} has stopped: read `journalctl -u {unit}`"));
+                let stopped = Fail::new(format!("{unit} stopped: see `journalctl -u {unit}`"));
                 return Err(systemd::failure_of(&unit).unwrap_or(stopped));
             }
             (Some(unit), Ok(None)) if waited > COUNTING => {
                 return Err(Fail::new(format!(
-                    "the masters refuse the key of {unit} for the status: if that daemon was removed from the \
-                     cluster, run `systemctl disable --now {unit}` and `mooseng setup --leave` first; if it has joined by hand, it needs no setup"
+                    "the masters rejected a status request with the identity key of {unit}: if \
+                     that daemon was removed from the cluster, run `systemctl disable --now \
+                     {unit}` and `mooseng setup --leave` first; if it was joined manually, it \
+                     does not need setup"
                 )));
             }
             (Some(unit), answer) if waited > systemd::PATIENCE => {
                 answer?;
                 return Err(Fail::new(format!(
-                    "{unit} runs, but has no vote or does not serve yet: see `mooseng status` and \
-                     `journalctl -u {unit}`, and repeat this command to wait longer"
+                    "{unit} is running, but is not yet a voter or not yet in service: see \
+                     `mooseng status` and `journalctl -u {unit}`, and run this command again to \
+                     keep waiting"
                 )));
             }
             _ => tokio::time::sleep(systemd::PAUSE * 5).await,
@@ -181,7 +187,8 @@ fn note_other_layout(wanted: &Wanted, status: &Status) {
     let has = status.default_layout;
     if wanted.args.layout.is_some() && has != wanted.layout.into() {
         eprintln!(
-            "warning: the cluster exists, and keeps its layout {}+{}: see `mooseng class` for other layouts",
+            "warning: the cluster already exists and keeps its {}+{} layout: see `mooseng class` \
+             for other layouts",
             has.data, has.parity
         );
     }
@@ -189,17 +196,17 @@ fn note_other_layout(wanted: &Wanted, status: &Status) {
 
 fn missing(status: &Status) -> Vec<String> {
     let masters = match status.masters.iter().filter(|it| it.voter).count() {
-        1 => Some("two more masters, so that one master may fail"),
+        1 => Some("two more masters, to tolerate the failure of one master"),
         2 => Some("a third master; with two, the failure of either stops the cluster"),
         _ => None,
     };
     let layout = status.default_layout;
     let active = status.servers.iter().filter(|it| it.state == "active").count();
     let servers = match ((layout.data + layout.parity) as usize).checked_sub(active) {
-        Some(1) => Some("one more chunkserver, before files can be written".to_owned()),
-        Some(lack @ 2..) => Some(format!("{lack} more chunkservers, before files can be written")),
-        _ if layout.parity == 0 => Some("redundancy; a lost disk loses its files".to_owned()),
-        Some(_) => Some("one more chunkserver, so that a lost one can be rebuilt".to_owned()),
+        Some(1) => Some("one more chunkserver before files can be written".to_owned()),
+        Some(lack @ 2..) => Some(format!("{lack} more chunkservers before files can be written")),
+        _ if layout.parity == 0 => Some("redundancy; if a disk fails, its files are lost".to_owned()),
+        Some(_) => Some("one more chunkserver, so that replicas can be rebuilt if a chunkserver fails".to_owned()),
         None => None,
     };
     masters.map(str::to_owned).into_iter().chain(servers).collect()

@@ -38,7 +38,7 @@ impl Settings {
             return Settings::parse(&text::read(path)?);
         }
         Ok(Settings {
-            changes: vec!["the package's settings".to_owned()],
+            changes: vec!["the package defaults".to_owned()],
             ..Settings::parse(PACKAGED)?
         })
     }
@@ -82,7 +82,7 @@ impl Settings {
             return;
         }
 
-        self.changes.push(format!("{key} is removed"));
+        self.changes.push(format!("{key} (removed)"));
         let section = spelt(self.document.as_item(), section);
         let key = spelt(&self.document[&section], key);
         self.document[&section].as_table_like_mut().map(|table| table.remove(&key));

@@ -70,26 +70,26 @@ impl fmt::Display for Step {
         match self {
             Step::Configure(it) => write!(f, "write to {DEFAULT_FILE}: {}", it.changes.join(", ")),
             Step::MakeDir(dir) => write!(f, "create the directory {}", dir.display()),
-            Step::HandOver(dir) => write!(f, "give {} to the user mooseng", dir.display()),
+            Step::HandOver(dir) => write!(f, "change the owner of {} to mooseng", dir.display()),
             Step::Found(dir) => write!(f, "create a new cluster in {}", dir.display()),
             Step::Join(role) => write!(f, "start {} and join the cluster", systemd::unit_of(*role)),
             Step::Start(role) => write!(f, "start {}", systemd::unit_of(*role)),
             Step::Enable(role) => write!(f, "enable {} at boot", systemd::unit_of(*role)),
             Step::Invite => write!(
                 f,
-                "create the export `{}` and the tokens for other machines",
+                "create the export `{}` and join tokens for other machines",
                 founding::EXPORT
             ),
-            Step::BackUp => write!(f, "enable hourly backups"),
-            Step::GetCredential(file) => write!(f, "get the credential {}", file.display()),
+            Step::BackUp => write!(f, "enable hourly metadata backups"),
+            Step::GetCredential(file) => write!(f, "obtain the credential {}", file.display()),
             Step::AddToFstab(line) => write!(f, "add to {}: {line}", fstab::FILE),
             Step::Mount(dir) => write!(f, "mount {}", dir.display()),
-            Step::OpenConfig(path) => write!(f, "let all users read {}", path.display()),
-            Step::HideFromUpdatedb => write!(f, "exclude mounts in {}", updatedb::FILE),
+            Step::OpenConfig(path) => write!(f, "make {} readable by all users", path.display()),
+            Step::HideFromUpdatedb => write!(f, "exclude MooseNG mounts in {}", updatedb::FILE),
             Step::LockBareDir(dir) => {
                 write!(f, "make {} reject writes while it is not mounted", dir.display())
             }
-            Step::ReloadMount(dir) => write!(f, "have the mount at {} reload", dir.display()),
+            Step::ReloadMount(dir) => write!(f, "reload the mount at {}", dir.display()),
             Step::KeepMount(dir) => {
                 write!(
                     f,
@@ -104,15 +104,15 @@ impl fmt::Display for Step {
                 write!(f, "restore {} into {}", it.backup.describe(), it.dir.display())
             }
             Step::GoAlone(lost) => {
-                write!(f, "make this master the only one, without {}", lost.join(", "))
+                write!(f, "force quorum on this master, without {}", lost.join(", "))
             }
             Step::RemoveMount(line) => {
                 write!(f, "unmount {}, and remove it from {}", line.dir.display(), fstab::FILE)
             }
-            Step::Drain(server) => write!(f, "drain chunkserver s{server}, and wait for that"),
+            Step::Drain(server) => write!(f, "drain chunkserver s{server} and wait for the drain to finish"),
             Step::Retire(role) => write!(f, "stop and disable {}", systemd::unit_of(*role)),
             Step::RemoveServer(server) => {
-                write!(f, "remove s{server} from the cluster, once that has declared it dead")
+                write!(f, "remove s{server} from the cluster once it is declared dead")
             }
             Step::RemoveMaster(node) => write!(f, "remove master m{node} from the cluster"),
             Step::DeleteCredential(file) => {
@@ -121,7 +121,7 @@ impl fmt::Display for Step {
             Step::SetAside(dir) => {
                 write!(
                     f,
-                    "rename {} to {}, which you can delete",
+                    "rename {} to {} (safe to delete)",
                     dir.display(),
                     dirs::aside(dir).display()
                 )
@@ -224,7 +224,8 @@ async fn add_disk(dir: &Path, cluster: &Locator) -> Result<(), Fail> {
     while credentials::of_daemon(&[dir.to_owned()]).is_none() {
         if seam::now() > until {
             let why =
-                "the disk is added, but has no credential: see `journalctl -u mooseng-chunkserver`";
+                "the disk was added, but has no credential: see `journalctl -u \
+                 mooseng-chunkserver`";
             return Err(Fail::at(dir, why));
         }
         tokio::time::sleep(systemd::PAUSE).await;
@@ -241,7 +242,7 @@ async fn go_alone(lost: &[String]) -> Result<(), Fail> {
     // The majority may be alive, and need this master.
     _ = systemd::restart_daemon(role).await;
     Err(complaint
-        .map_or(fail, |why| Fail::new(format!("the master refuses to go on alone: {why}"))))
+        .map_or(fail, |why| Fail::new(format!("the master refused to force quorum: {why}"))))
 }
 
 async fn remove_mount(line: &Line) -> Result<(), Fail> {

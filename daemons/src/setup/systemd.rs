@@ -23,7 +23,7 @@ pub fn unit_of(role: NodeRole) -> String {
 
 /// The user as which the daemons run.
 pub fn user() -> Result<Owner, Fail> {
-    let missing = |_| Fail::new("the user mooseng is missing: install the package mooseng again");
+    let missing = |_| Fail::new("user mooseng does not exist: reinstall the mooseng package");
     let (uid, gid) = mooseng_process::units::user("mooseng").map_err(missing)?;
     Ok(Owner { uid, gid: gid.unwrap_or(uid) })
 }
@@ -33,9 +33,10 @@ pub fn check_machine() -> Result<(), Fail> {
     let why = if !rustix::process::geteuid().is_root() {
         "setup changes this machine's services: run it as root"
     } else if !Path::new("/run/systemd/system").is_dir() {
-        "setup needs systemd, which does not run here: begin with `mooseng init` instead, or try `mooseng dev`"
+        "setup requires systemd, which is not running: use `mooseng init` instead, or try \
+         `mooseng dev`"
     } else if property(&unit_of(NodeRole::Master), "LoadState") == "not-found" {
-        "setup needs the units of the package mooseng: install the package"
+        "setup requires the systemd units from the mooseng package: install the package"
     } else {
         return Ok(());
     };
@@ -54,7 +55,7 @@ pub fn check_unit(role: NodeRole) -> Result<(), Fail> {
         |word: &&str| text.lines().any(|it| !it.trim().starts_with('#') && it.contains(word));
     match ["--data", "--config", "MOOSENG_NODE__DATA_DIR"].into_iter().find(is_set) {
         Some(word) => {
-            Err(Fail::usage(format!("{file} has {word}: move that setting into mooseng.toml")))
+            Err(Fail::usage(format!("{file} sets {word}: move that setting to mooseng.toml")))
         }
         None => Ok(()),
     }
@@ -65,7 +66,7 @@ pub fn lock() -> Result<File, Fail> {
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(RUN_DIR);
     let dir = made.and_then(|()| File::open(RUN_DIR)).map_err(|e| Fail::at(RUN_DIR.as_ref(), e))?;
     dir.try_lock()
-        .map_err(|_| Fail::new("another setup runs on this machine: wait for its end"))?;
+        .map_err(|_| Fail::new("setup is already running on this machine: wait for it to finish"))?;
     Ok(dir)
 }
 
@@ -136,7 +137,7 @@ pub async fn control(args: &[&str]) -> Result<(), Fail> {
     while child.try_wait().is_ok_and(|ended| ended.is_none()) {
         if seam::now() > until {
             let _ = child.kill().and_then(|()| child.wait());
-            return Err(failed(&format!("it has not ended after {} s", PATIENCE.as_secs())));
+            return Err(failed(&format!("timed out after {} s", PATIENCE.as_secs())));
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -156,7 +157,7 @@ pub async fn start(unit: &str) -> Result<(), Fail> {
 /// Why the unit does not run. systemctl only says that a job has failed.
 pub fn failure_of(unit: &str) -> Option<Fail> {
     let line = complaint_of(unit)?;
-    Some(Fail::new(format!("{unit} does not run: {line}; then repeat this command")))
+    Some(Fail::new(format!("{unit} is not running: {line}; then run this command again")))
 }
 
 /// The last line in the log of the unit's program that is more than information.

@@ -87,19 +87,19 @@ impl Wanted {
         let labels = labels::settle(&args.label, &[], &[]);
         if let Some([one, other]) = labels::two_regions(&labels) {
             return Err(Fail::usage(format!(
-                "--label names the regions {one} and {other}: give one"
+                "--label specifies two regions, {one} and {other}: specify only one"
             )));
         }
         if let Some(typed) = args.advertise.as_ref().filter(|it| *it != ALL_ADDRESSES)
             && address::advertised(typed, 0)?.split(',').any(|it| address::port_of(it) != 0)
         {
-            return Err(Fail::usage(format!("--advertise {typed}: leave out the port")));
+            return Err(Fail::usage(format!("--advertise {typed}: omit the port")));
         }
         // The names go into a file of variables.
         let is_odd = |c: char| c.is_whitespace() || "\"'\\$".contains(c);
         if args.alone.iter().any(|name| name.is_empty() || name.contains(is_odd)) {
             return Err(Fail::usage(
-                "--alone: name the lost regions or masters, such as eu or m1,m2",
+                "--alone: specify the lost regions or masters, such as eu or m1,m2",
             ));
         }
 
@@ -118,28 +118,32 @@ impl Wanted {
         let is_server = self.has(NodeRole::Master) || self.has(NodeRole::Chunkserver);
         let is_member = is_server || self.present.mount;
         Some(if tokens.is_empty() && !is_member {
-            "give --new to create a cluster, or --join TOKEN to join one"
+            "specify --new to create a cluster, or --join TOKEN to join one"
         } else if tokens.iter().any(|it| cluster(it) != cluster(&tokens[0])) {
-            "the tokens are of different clusters: get all from one cluster"
+            "the join tokens are from different clusters: get them all from the same cluster"
         } else if tokens.iter().any(|it| self.token(it.role()) != Some(it)) {
-            "two tokens have the same role: give one token for each role"
+            "two join tokens are for the same role: pass one token per role"
         } else if !args.disk.is_empty() && !self.has(NodeRole::Chunkserver) {
-            "--disk needs a chunkserver's token: add one from `mooseng invite chunkserver` with a further --join"
+            "--disk requires a chunkserver join token: get one with `mooseng invite chunkserver` \
+             and pass it with another --join"
         } else if args.disk.is_empty()
             && self.has(NodeRole::Chunkserver)
             && !self.present.chunkserver
         {
-            "a chunkserver needs its disks: add --disk DIR for each mounted disk"
+            "a chunkserver requires disks: add --disk DIR for each mounted disk"
         } else if args.mount.is_some() && !self.has(NodeRole::Client) {
-            "--mount needs a mount's token: add one from `mooseng invite mount` with a further --join"
+            "--mount requires a mount join token: get one with `mooseng invite mount` and pass it \
+             with another --join"
         } else if args.mount.is_none() && self.token(NodeRole::Client).is_some() {
-            "a mount needs its directory: add --mount DIR"
+            "a mount requires a mount point: add --mount DIR"
         } else if args.master_disk.is_some() && !self.has(NodeRole::Master) {
-            "--master-disk needs a master's token: add one from `mooseng invite master` with a further --join"
+            "--master-disk requires a master join token: get one with `mooseng invite master` and \
+             pass it with another --join"
         } else if args.observer && self.token(NodeRole::Master).is_none() {
-            "--observer needs a master's token: add one from `mooseng invite master` with --join"
+            "--observer requires a master join token: get one with `mooseng invite master` and \
+             pass it with --join"
         } else if !is_server && (!args.label.is_empty() || args.advertise.is_some()) {
-            "--label and --advertise are for masters and chunkservers: leave them out for a mount"
+            "--label and --advertise apply only to masters and chunkservers: omit them for a mount"
         } else {
             return None;
         })
@@ -235,7 +239,7 @@ fn survivor_key(typed: &str) -> Result<String, Fail> {
     let key = typed.rsplit('=').next().unwrap_or(typed).trim().to_lowercase();
     if key.len() < 16 || !key.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err(Fail::usage(
-            "--survivor: copy the whole key that --restore or --alone has printed",
+            "--survivor: copy the whole identity key printed by --restore or --alone",
         ));
     }
     Ok(key)
@@ -245,7 +249,7 @@ fn survivor_key(typed: &str) -> Result<String, Fail> {
 fn tokens_in(file: &Path) -> Result<Vec<String>, Fail> {
     let wrong = |why: &dyn std::fmt::Display| {
         Fail::usage(format!(
-            "--join-file {}: {why}; give it the output of `mooseng invite`",
+            "--join-file {}: {why}; the file should contain the output of `mooseng invite`",
             file.display()
         ))
     };
@@ -257,7 +261,7 @@ fn tokens_in(file: &Path) -> Result<Vec<String>, Fail> {
         std::io::read_to_string(source.take(FILE_BYTES_MAX)).map_err(|error| wrong(&error))?;
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"-_".contains(c));
     let tokens = Vec::from_iter(words.filter(|word| is_token(word)).map(str::to_owned));
-    if tokens.is_empty() { Err(wrong(&"it holds no token")) } else { Ok(tokens) }
+    if tokens.is_empty() { Err(wrong(&"no join token found")) } else { Ok(tokens) }
 }
 
 fn token(word: &str) -> Result<JoinToken, Fail> {
@@ -265,13 +269,14 @@ fn token(word: &str) -> Result<JoinToken, Fail> {
     let is_sound = |it: &JoinToken| it.invitation.iter().all(|it| !it.export.contains('/'));
     let token = JoinToken::from_word(word).filter(is_sound).ok_or_else(|| {
         Fail::usage(
-            "the token has a wrong or missing letter: copy the whole word that begins with mng1_",
+            "the join token is incomplete or mistyped: copy the whole token, starting with mng1_",
         )
     })?;
     if token.invitation.is_none() {
         let role = token.role().word();
         return Err(Fail::usage(format!(
-            "this token is for a daemon that you start by hand: get one for setup with `mooseng invite {role}`"
+            "this join token is for a manually started daemon: get one for setup with `mooseng \
+             invite {role}`"
         )));
     }
     Ok(token)
@@ -291,12 +296,12 @@ mod tests {
         let master = word(NodeRole::Master, "a");
         let disk = || Args { disk: vec!["/srv/a".into()], ..Args::default() };
         for (join, args, why) in [
-            (vec![], disk(), "give --new"),
-            (vec![master.clone()], disk(), "needs a chunkserver's token"),
+            (vec![], disk(), "specify --new"),
+            (vec![master.clone()], disk(), "requires a chunkserver join token"),
             (vec![master.clone(), word(NodeRole::Chunkserver, "b")], disk(), "different clusters"),
             (vec![word(NodeRole::Client, "a")], Args::default(), "add --mount"),
-            (vec![master[..master.len() - 1].to_owned()], Args::default(), "missing letter"),
-            (vec![JoinToken::default().to_word()], Args::default(), "start by hand"),
+            (vec![master[..master.len() - 1].to_owned()], Args::default(), "mistyped"),
+            (vec![JoinToken::default().to_word()], Args::default(), "manually started"),
         ] {
             let fail =
                 Wanted::read(Args { join, ..args }, Vec::new(), Present::default()).err().unwrap();

@@ -78,7 +78,7 @@ fn owner(text: &str) -> Result<(u32, u32), String> {
         text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
     let (uid, own) = units::user(user).map_err(|it| it.to_string())?;
     let gid = group.map(units::group).transpose().map_err(|it| it.to_string())?.or(own);
-    Ok((uid, gid.ok_or(format!("this machine knows no group of user {uid}: give UID:GID"))?))
+    Ok((uid, gid.ok_or(format!("cannot find the group of user {uid} on this machine: specify UID:GID"))?))
 }
 
 fn line(words: &[&[u8]]) -> Result<Line, String> {
@@ -87,7 +87,7 @@ fn line(words: &[&[u8]]) -> Result<Line, String> {
     };
     let from = match &*String::from_utf8_lossy(address) {
         "*" => Vec::new(),
-        text => networks(text).ok_or("its first word is no address, network or range")?,
+        text => networks(text).ok_or("the first field is not an address, network or range")?,
     };
     let mut rights =
         Rights { from: from.iter().map(Ipv4Net::to_string).collect(), ..Rights::default() };
@@ -103,12 +103,12 @@ fn line(words: &[&[u8]]) -> Result<Line, String> {
         match option.split_once('=').unwrap_or((option, "")) {
             _ if option.starts_with('#') => {}
             (name, _) if name.contains(' ') && !follows_comment => {
-                lost.push(format!("option number {nth}, which MooseFS ignores for its blank"))
+                lost.push(format!("option number {nth}, which MooseFS ignores because it contains a space"))
             }
             ("password", _) => rights.has_password = true,
             ("disable", _) => refusal = Some("it disables operations"),
             (_, value) if value.contains(' ') => {
-                refusal = Some("MooseFS refuses a value with a blank or a comment")
+                refusal = Some("MooseFS rejects a value that contains a space or a comment")
             }
             ("ro" | "readonly", "") => rights.writes = false,
             ("rw" | "readwrite", "") => rights.writes = true,
@@ -117,26 +117,26 @@ fn line(words: &[&[u8]]) -> Result<Line, String> {
             ("maproot", user) if matches!(user.split(':').next(), Some("0" | "root")) => {
                 rights.root = true
             }
-            ("maproot", _) => lost.push(format!("{option} (root counts as uid 65534)")),
+            ("maproot", _) => lost.push(format!("{option} (root is mapped to uid 65534)")),
             ("mapall", user) => rights.all_as = Some(owner(user)?),
             (name, _) if LOST.contains(&name) => lost.push(option.to_owned()),
             _ if follows_comment => {}
-            _ => return Err(format!("its option number {nth} is unknown")),
+            _ => return Err(format!("option number {nth} is unknown")),
         }
     }
     lost.extend(
         rights
             .all_as
             .take_if(|it| it.0 == 0 || it.1 == 0)
-            .map(|_| "mapall to id 0 (users stay themselves)".to_owned()),
+            .map(|_| "mapall to ID 0 (users keep their own IDs)".to_owned()),
     );
     lost.extend(
         (rights.all_as.is_some() && std::mem::take(&mut rights.root))
-            .then(|| "maproot beside mapall (root is mapped too)".to_owned()),
+            .then(|| "maproot combined with mapall (root is mapped too)".to_owned()),
     );
     let names = path.split(|byte| *byte == b'/').filter(|it| !matches!(*it, b"" | b"."));
     if names.clone().any(|it| it == b"..") {
-        return Err("its directory has `..`".to_owned());
+        return Err("the directory contains `..`".to_owned());
     }
     let path = (*path != b".").then(|| names.map(OsStr::from_bytes).collect());
     Ok(Line { path, rights, lost, refusal })

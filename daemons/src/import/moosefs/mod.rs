@@ -12,7 +12,8 @@ use std::process::Command;
 
 fn unknown(tool: &str, text: &str) -> io::Error {
     io::Error::other(format!(
-        "{tool} prints {:.200}, which is not understood; --plain imports without the tools",
+        "cannot parse the output of {tool}: {:.200}; use --plain to import without the MooseFS \
+         tools",
         format!("{:?}", text.trim())
     ))
 }
@@ -27,7 +28,7 @@ fn run(dir: &Path, line: &str, names: &[&OsStr]) -> io::Result<Vec<u8>> {
         .current_dir(dir);
     let missing = |error| {
         io::Error::other(format!(
-            "cannot run {tool}: {error}; install MooseFS's client, or import with --plain"
+            "cannot run {tool}: {error}; install the MooseFS client tools, or import with --plain"
         ))
     };
     command
