@@ -13,7 +13,7 @@ admin="mooseng --masters $host"
 # replace PID: stops a daemon, and waits until it has ended.
 replace() { kill "$1" && soon "! kill -0 $1"; }
 # rises: counts the masters' reports that the rules have risen.
-rises() { grep -c 'all masters know rules' masters.log || true; }
+rises() { grep -cE 'all masters (know rules|support feature level)' masters.log || true; }
 
 export MOOSENG_LOG__LEVEL=info
 PATH=$old:$PATH local_cluster 3 3 2>> masters.log

@@ -74,9 +74,9 @@ fn unreadable_directories_and_plain_files_are_refused() {
         let mut command = common::unprivileged(&temp, name);
         let line = common::refused(name, command.args(args(&dir)), 1);
         let said = line.contains(&text(&dir)) && line.contains("Permission denied");
-        assert!(said && line.contains("give it to the user"), "{line}");
+        assert!(said && line.contains("change its owner to the user"), "{line}");
         let line = common::refused(name, Command::new(program(name)).args(args(&file)), 1);
-        assert!(line.contains(&text(&file)) && line.contains("name a directory"), "{line}");
+        assert!(line.contains(&text(&file)) && line.contains("specify a directory"), "{line}");
     }
     std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o755)).unwrap();
 }
@@ -162,7 +162,7 @@ fn a_chunkserver_that_was_removed_is_refused() {
     let server = format!("s{}", row["server"]);
     let args = ["--masters", &masters, "chunkserver", "remove", &server];
     let line = one_line("mooseng", &args, 1);
-    assert!(line.contains("is alive") && line.contains("chunkserver drain"), "{line}");
+    assert!(line.contains("is still running") && line.contains("chunkserver drain"), "{line}");
     cluster.chunkservers[1].take().unwrap().stop();
     until("the server can be removed", 30, || {
         common::run("mooseng", &args).status.success().then_some(())
@@ -189,7 +189,7 @@ fn a_chunkserver_of_another_cluster_is_refused() {
     cluster.chunkservers[0].take().unwrap().stop();
     let line = refused_chunkserver(&[&cluster.chunkserver_dir(0)], &listen, &theirs.masters_flag());
     let said = line.contains("belongs to cluster") && line.contains(&theirs.masters_flag());
-    assert!(said && line.contains("correct the masters"), "{line}");
+    assert!(said && line.contains("correct the master addresses"), "{line}");
     cluster.start_chunkserver(0);
     cluster.wait_until_up();
 }
@@ -344,19 +344,19 @@ fn the_port_of_another_service_is_named() {
     let cluster = Cluster::start("ports", Options::new(1, 1));
     let server = cluster.chunkserver_address(0);
     let line = one_line("mooseng", &["--grpc", &server, "status"], 1);
-    let said = format!("{server} is a chunkserver's port, not a master's: masters have port 9420 ");
+    let said = format!("{server} is a chunkserver's port, not a master's: masters listen on port 9420 ");
     assert!(line.contains(&said), "{line}");
     let line = one_line("mooseng", &["--masters", &server, "status"], 1);
     assert!(line.contains(&said), "{line}");
     let grpc = cluster.master_grpc(0);
     let line = one_line("mooseng", &["--masters", &grpc, "status"], 1);
     assert!(
-        line.ends_with(&format!("{grpc} is a master's gRPC service: name it with --grpc")),
+        line.ends_with(&format!("{grpc} is a master's gRPC service: specify it with --grpc")),
         "{line}"
     );
     let master = cluster.master_address(0);
     let line = one_line("mooseng", &["--grpc", &master, "status"], 1);
-    assert!(line.contains(" is a master's own port: name it with --masters"), "{line}");
+    assert!(line.contains(" is a master's main port: specify it with --masters"), "{line}");
 }
 
 #[test]
@@ -373,7 +373,7 @@ fn a_chunkserver_that_reaches_no_master_says_so() {
     until("the log names the master and the reason", 15, || {
         server.log().contains(&said).then_some(())
     });
-    assert!(server.log().contains("no master has answered for "), "{}", server.log());
+    assert!(server.log().contains("no master has responded for "), "{}", server.log());
     server.stop();
 }
 
@@ -410,7 +410,7 @@ fn a_mount_without_rights_names_the_remedy() {
     let mut command = common::unprivileged(&temp, "mooseng-mount");
     command.args(["127.0.0.1:1", &text(&dir)]).env("PATH", NO_HELPER);
     let line = common::refused("mooseng-mount", &mut command, 1);
-    let said = line.contains("cannot use /dev/fuse") || line.contains("needs root, or fusermount3");
+    let said = line.contains("cannot use /dev/fuse") || line.contains("requires root, or fusermount3");
     assert!(said, "{line}");
 }
 

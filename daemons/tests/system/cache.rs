@@ -27,7 +27,7 @@ fn a_warm_cache_serves_the_next_mount_and_damage_to_it_is_harmless() {
     let mut second = cluster.command("mooseng-mount");
     second.args(["-f", "-o", &option, &cluster.masters_flag()]).arg(cluster.temp.dir("second"));
     let second = second.output().unwrap();
-    assert!(!second.status.success() && text(&second.stderr).contains("another mount uses it"));
+    assert!(!second.status.success() && text(&second.stderr).contains("in use by another mount"));
     mount.unmount();
 
     // Returns the bytes that a new mount has read from chunkservers.
@@ -51,7 +51,7 @@ fn a_warm_cache_serves_the_next_mount_and_damage_to_it_is_harmless() {
     let mount = cluster.mount_with("full", &["-o", &option, &cluster.masters_flag()]);
     image.fill();
     let warm = cluster.command("mooseng").arg("warm").arg(mount.path("set")).output().unwrap();
-    assert!(!warm.status.success() && text(&warm.stderr).contains("free space on its disk"));
+    assert!(!warm.status.success() && text(&warm.stderr).contains("free up space on the cache disk"));
     mount.unmount();
 }
 
@@ -59,7 +59,7 @@ fn a_warm_cache_serves_the_next_mount_and_damage_to_it_is_harmless() {
 fn wrong_options_of_the_cache_name_the_remedy() {
     for (options, remedy) in [
         ("cache_size=1G", "add cache_dir=DIR"),
-        ("cache_dir=here", "absolute path"),
+        ("cache_dir=here", "must be absolute"),
         ("cache_dir=/c,cache_size=100", "from 16M"),
         ("cache_dir=/c,cache_size=much", "such as 100G"),
     ] {

@@ -126,9 +126,9 @@ fn a_tree_is_cloned_without_storing_its_large_files_again() {
     let elsewhere = there.path("new").to_str().unwrap().to_owned();
     for (target, why) in [
         (path("copy"), "exists"),
-        (path("tree/closed/inner"), "lies inside"),
+        (path("tree/closed/inner"), "is inside"),
         (path("no/such"), "No such file"),
-        (elsewhere, "not on one MooseNG mount"),
+        (elsewhere, "not on the same MooseNG mount"),
     ] {
         let line = one_line("mooseng", &["clone", &path("tree"), &target], 1);
         assert!(line.contains(why), "{line}");

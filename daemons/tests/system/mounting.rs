@@ -326,7 +326,7 @@ fn a_mount_says_what_it_waits_for() {
     });
     assert!(line.contains(&address) && line.contains("refused"), "{line}");
     // It prints the line after 5 s, and gives up after 30 s.
-    assert!(line.contains("gives up in 2"), "{line}");
+    assert!(line.contains("giving up in 2"), "{line}");
     assert!(daemon.running());
     daemon.signal(Signal::TERM);
     until("the process ends", 10, || (!daemon.running()).then_some(()));

@@ -30,7 +30,7 @@ fn classes_name_regions_and_a_lost_one_names_its_files() {
     refused("class create far 1+1 --home us", "no chunkserver has the label region=us");
     refused("class create wide 4+2 --home eu", "region eu has 4");
     refused("region lost us", "no chunkserver has the label");
-    refused("region lost eu", "is not silent");
+    refused("region lost eu", "is still reachable");
     assert_eq!(count(&cluster.admin("class list"), |_| true), 1);
 
     cluster.options.env = label("us");
@@ -59,7 +59,7 @@ fn classes_name_regions_and_a_lost_one_names_its_files() {
 
     cluster.chunkservers[2..].fill_with(|| None);
     alive(&cluster, 0);
-    refused("region lost us", "class far is at home in us");
+    refused("region lost us", "class far has us as its home region");
     assert_eq!(cluster.admin("region lost us --home eu")["unreadable"], json!(["/top/far/file"]));
     cluster.start_all();
     until("the chunks lie where they belong", 60, || {
@@ -97,11 +97,11 @@ fn copies_follow_at_the_limit_and_outlive_their_home() {
     let _turn = turn();
     let mut cluster = two_regions("copies", 1);
     let refused = refuser(&cluster);
-    refused("class create work 2+1 --copy us", "needs 2 chunkservers, region us has 1");
+    refused("class create work 2+1 --copy us", "needs 2 chunkservers, but region us has 1");
     refused("class create work 1+1 --copy mars", "no chunkserver has the label region=mars");
-    refused("class create work 1+1 --home eu --copy eu", "named twice");
+    refused("class create work 1+1 --home eu --copy eu", "specified twice");
     refused("region limit mars 25M", "no chunkserver has the label region=mars");
-    refused("region order us", "no master with a vote has the label region=us");
+    refused("region order us", "no voter has the label region=us");
     assert_eq!(count(&cluster.admin("class list"), |_| true), 1);
 
     cluster.admin("class create default 1+1 --home eu --copy us");
@@ -142,7 +142,7 @@ fn an_observer_follows_without_a_vote() {
     });
     let refused = refuser(&cluster);
     refused(&format!("master add {address}"), "observer");
-    refused("region order us", "no master with a vote");
+    refused("region order us", "no voter has");
     assert_eq!(count(&cluster.status()["masters"], |master| master["voter"] == true), 1);
 }
 
@@ -164,10 +164,10 @@ fn a_survivor_goes_on_alone_and_the_others_join_it_anew() {
     let refusal = |cluster: &Cluster, flag: &str| {
         refused("mooseng-master", cluster.master_command(0).arg(flag), 1)
     };
-    assert!(refusal(&cluster, "--alone=us").contains("3 of the 3 voters answer"));
+    assert!(refusal(&cluster, "--alone=us").contains("3 of the 3 voters are reachable"));
     cluster.masters[1..].fill_with(|| None);
     for flag in ["--alone", "--alone=ap"] {
-        assert!(refusal(&cluster, flag).contains("name the lost regions: --alone=us"));
+        assert!(refusal(&cluster, flag).contains("specify the lost regions: --alone=us"));
     }
     assert_eq!(fs::read(&superblock).unwrap(), before);
 
@@ -183,7 +183,7 @@ fn a_survivor_goes_on_alone_and_the_others_join_it_anew() {
 
     for index in 1..3 {
         let line = refused("mooseng-master", &mut cluster.master_command(index), 1);
-        assert!(line.contains("alone"), "{line}");
+        assert!(line.contains("quorum was forced"), "{line}");
         fs::remove_dir_all(cluster.master_dir(index)).unwrap();
         cluster.start_master(index);
         cluster.add_master(&cluster.master_address(index));

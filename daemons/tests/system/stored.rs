@@ -126,7 +126,7 @@ fn a_group_of_version_0_4_0_is_upgraded_master_by_master() {
         has_files_of_0_4_0(&all);
         fs::write(all.path("early"), [b'e'; 20_000]).unwrap();
         fs::File::open(all.path("early")).unwrap().sync_all().unwrap();
-        let has_raised = |master: &Daemon| master.log().contains("all masters know rules");
+        let has_raised = |master: &Daemon| master.log().contains("all masters support feature level");
         assert!(!masters.iter().any(has_raised), "the last master may still run 0.4.0");
 
         masters.push(start(last));
@@ -160,7 +160,7 @@ fn data_of_version_0_5_0_opens_whole() {
         ask_gateway(&temp, &format!("{KEY_READS_OBJECT}\n{BUCKET_HAS_SETTINGS}"));
 
         admin(&temp, "--credential reader.credential status");
-        assert_refused(&temp, "--credential reader.credential volume create /new", "only reads");
+        assert_refused(&temp, "--credential reader.credential volume create /new", "credential is read-only");
         assert_eq!(count(&admin(&temp, "check")["violations"], |_| true), 0);
     });
 }
@@ -386,7 +386,7 @@ fn start_group(temp: &TempDir) -> Vec<Daemon> {
 }
 
 fn until_rules_are_newest(daemons: &[Daemon]) {
-    let raised = format!("all masters know rules {}", mooseng_core::limits::RULES);
+    let raised = format!("all masters support feature level {}", mooseng_core::limits::RULES);
     until(&raised, 30, || daemons.iter().find(|daemon| daemon.log().contains(&raised)));
 }
 

@@ -345,7 +345,7 @@ fn disks_of_another_server_or_cluster_are_refused() {
     let _turn = alone();
     let [a, b, other] = ["disk-a", "disk-b", "disk-o"].map(|name| SimDisk::new(name, 1 << 20, 1));
     let ours = claim(&[&a, &b], None).expect("two empty disks");
-    refused(claim(&[&a], None), "disk-a", "in use by a live process");
+    refused(claim(&[&a], None), "disk-a", "in use by a running process");
     let uuid = ours.uuid;
     let cluster = Uuid([7; 16]);
     for claimed in ours.disks {
@@ -406,7 +406,7 @@ fn directories_that_are_not_data_directories_are_refused() {
     put(&store, copy_id(1), 0, 1).expect("appended");
     drop(store);
     disk.handle(1).remove("superblock").expect("removed");
-    refused(claim(&[&disk], None), "disk-a/chunks", "superblock beside it is missing");
+    refused(claim(&[&disk], None), "disk-a/chunks", "disk's superblock is missing");
 }
 
 #[test]

@@ -55,12 +55,12 @@ fn strangers_wait_until_they_are_admitted() {
     let asked = run("mooseng", &["--masters", &masters, "admit", &codes[0]]);
     let said = text(&asked.stderr);
     assert!(
-        !asked.status.success() && said.contains("root key") && said.contains("--yes"),
+        !asked.status.success() && said.contains("CA's private key") && said.contains("--yes"),
         "{said}"
     );
     assert!(
         one_line("mooseng", &["--masters", &masters, "admit", "--yes", &"0".repeat(32)], 1)
-            .contains("no process waits")
+            .contains("no process is waiting")
     );
     assert!(group(&cluster) == (1, 1) && !mounted(&dir) && tool.running());
 
@@ -112,10 +112,10 @@ fn a_token_admits_and_bad_ones_name_the_remedy() {
         ..pb::JoinToken::from_word(&other.token("chunkserver")).unwrap()
     };
     for (token, code, why) in [
-        (&token[..token.len() - 1], 2, "wrong or missing letter"),
-        (&old, 1, "the token has ended"),
-        (&foreign.to_word(), 1, "another cluster"),
-        (&cluster.token("master"), 1, "admits a master"),
+        (&token[..token.len() - 1], 2, "incomplete or mistyped"),
+        (&old, 1, "the join token is no longer valid"),
+        (&foreign.to_word(), 1, "different cluster"),
+        (&cluster.token("master"), 1, "is for the master role"),
     ] {
         let line = fails(token, code);
         assert!(line.contains(why) && line.contains("mooseng token"), "{line}");
@@ -182,7 +182,7 @@ fn bad_credentials_name_the_remedy() {
         (
             pb::Credential { secret: other.secret.clone(), ..good.clone() }.to_text(),
             0o600,
-            "does not fit",
+            "does not match",
         ),
         (other.to_text(), 0o600, "with the role mount"),
         (good.to_text(), 0o600, "export was removed"),
@@ -204,7 +204,7 @@ fn a_running_cluster_gets_its_identity_and_programs_notice_nothing() {
     let writer = cluster.mount("writer");
     let reader = cluster.mount("reader");
     let stop = AtomicBool::new(false);
-    assert!(cluster.masters[0].as_ref().unwrap().log().contains("has no identity yet"));
+    assert!(cluster.masters[0].as_ref().unwrap().log().contains("has no certificate authority yet"));
     let in_clear = || count(&cluster.status()["in_clear"], |_| true);
     assert_eq!(in_clear(), 7);
     std::thread::scope(|scope| {

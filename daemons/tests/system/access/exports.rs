@@ -157,7 +157,7 @@ fn a_mount_follows_the_changes_of_its_export() {
         &["-o", "export=far", &masters, &cluster.temp.dir("far").to_string_lossy()],
         1,
     );
-    assert!(line.contains("no export far is open for 127.0.0.1"), "{line}");
+    assert!(line.contains("no open export far that allows 127.0.0.1"), "{line}");
     shell(&keyed, 0, "seq 9999 > file; sync file").unwrap();
     assert_eq!(shell(&open, 0, "wc -l < file").unwrap(), "9999\n");
     fails(&open, 0, "touch new", "Read-only");
@@ -194,7 +194,7 @@ fn a_mount_that_names_no_export_says_which_open_one_it_uses() {
     let log = until("the mount is up", 30, || {
         Some(mount.daemon.as_ref()?.log()).filter(|log| log.contains("mounted"))
     });
-    assert!(log.contains("uses the open export b;"), "{log}");
+    assert!(log.contains("using the open export b;"), "{log}");
     fails(&mount, 0, "touch new", "Read-only");
 }
 
@@ -324,7 +324,7 @@ fn acls_bind_squashed_root_and_change_on_all_mounts_at_once() {
     )
     .unwrap();
     let line = one_line("mooseng", &["volume", "acls", &all.path("closed").to_string_lossy()], 1);
-    assert!(line.contains("is no volume"), "{line}");
+    assert!(line.contains("is not a volume"), "{line}");
     let squashed = cluster.mount_with("squashed", &[&cluster.export("squashed", "--volume /")]);
     for (acl, root_reads, user_reads) in [
         ("-m u:1000:r", false, true),

@@ -35,7 +35,7 @@ fn a_reader_sees_the_state_and_gets_nothing_else() {
     for words in ["token master", "invite master", "ca reader x", "backup b", "quota / --bytes 1G"]
     {
         let line = refused("mooseng", &mut as_reader(words), 1);
-        assert!(line.contains("only reads"), "{words}: {line}");
+        assert!(line.contains("credential is read-only"), "{words}: {line}");
     }
 }
 

@@ -151,7 +151,7 @@ fn a_bad_backup_or_place_changes_nothing() {
     let [bad, new] = ["bad", "new"].map(|file| cluster.temp.path().join(file));
     let refusal =
         |file: &str, dir: &Path| one_line("mooseng", &["restore", file, "--data", name(dir)], 1);
-    assert!(refusal(&good, &new).contains("still answers"));
+    assert!(refusal(&good, &new).contains("is still responding"));
     cluster.stop_all();
     assert!(refusal(&good, &cluster.master_dir(0)).contains("empty"));
     let mut other = cluster.command("mooseng");
@@ -167,11 +167,11 @@ fn a_bad_backup_or_place_changes_nothing() {
     piece.head.as_mut().unwrap().rules = 13;
     encode_record(kind::BACKUP_PIECE, &piece.encode_to_vec(), &mut unreleased);
     for (content, damage, words) in [
-        (&bytes, Some(Damage::cut(bytes.len() - 1)), "cut short"),
+        (&bytes, Some(Damage::cut(bytes.len() - 1)), "is truncated"),
         (&bytes, Some(Damage::flip(bytes.len() / 2)), "damaged"),
         (&newer, None, "newer version"),
-        (&unreleased, None, "rules 13, which no release had"),
-        (&noise(1, 1000), None, "no backup"),
+        (&unreleased, None, "feature level 13, which no release supports"),
+        (&noise(1, 1000), None, "not a MooseNG metadata backup"),
     ] {
         fs::write(&bad, content).unwrap();
         damage.inspect(|damage| damage.apply(&bad));

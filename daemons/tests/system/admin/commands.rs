@@ -43,9 +43,9 @@ fn a_mount_is_listed_with_its_locks_and_can_be_evicted() {
     cluster.admin(&format!("mounts evict x{}", mount["mount"]));
     wanted.try_lock().unwrap();
     until("the evicted mount works again", 20, || fs::write(first.path("later"), "x").ok());
-    assert!(cluster.refusal("mounts evict x999999").contains("there is no mount"));
+    assert!(cluster.refusal("mounts evict x999999").contains("there is no client"));
     until("the eviction is an event", 20, || {
-        text(&cluster.tool("events").stdout).contains("evicted mount").then_some(())
+        text(&cluster.tool("events").stdout).contains("evicted client").then_some(())
     });
 }
 
@@ -58,12 +58,12 @@ fn classes_and_volumes_are_removed_only_when_they_are_unused() {
     let path = mount.path("file").to_string_lossy().into_owned();
     fs::write(&path, noise(1, 100_000)).unwrap();
     cluster.admin("class create three 1+2");
-    assert!(cluster.refusal("class create three 1+1").contains("exists with another layout"));
+    assert!(cluster.refusal("class create three 1+1").contains("exists with a different layout"));
     cluster.admin("class set /file three");
     let said = ok("mooseng", &["class", "get", &path]);
-    assert!(said.contains("three 1+2") && said.contains("97.7 KiB are stored as 1+1"), "{said}");
-    assert!(cluster.refusal("class remove three").contains("in use by files or directories (1)"));
-    assert!(cluster.refusal("class remove default").contains("stays"));
+    assert!(said.contains("three 1+2") && said.contains("97.7 KiB is stored as 1+1"), "{said}");
+    assert!(cluster.refusal("class remove three").contains("in use by files or directories (1 in total"));
+    assert!(cluster.refusal("class remove default").contains("cannot be removed"));
     cluster.admin("class set /file default");
     cluster.admin("class remove three");
     assert_eq!(count(&cluster.admin("class list"), |_| true), 1);
@@ -110,11 +110,11 @@ fn a_server_in_maintenance_is_declared_dead_only_afterwards() {
     let options =
         Options::new(1, 3).limit("server_heartbeat_ms", 200).limit("server_suspect_ms", 1000);
     let mut cluster = Cluster::start("maintain", options.limit("server_dead_ms", 1500));
-    assert!(cluster.refusal("chunkserver maintain s1 --for 30").contains("with a unit"));
+    assert!(cluster.refusal("chunkserver maintain s1 --for 30").contains("include a unit"));
     assert!(
         cluster.refusal("chunkserver maintain rack=none --for 1h").contains("no chunkserver has")
     );
-    assert!(cluster.refusal("chunkserver maintain s1 --for 8d").contains("7 days at most"));
+    assert!(cluster.refusal("chunkserver maintain s1 --for 8d").contains("limited to 7 days"));
     cluster.admin("class create wide 2+1");
     cluster.admin("chunkserver maintain s1,s2,s3 --for 1h");
     cluster.chunkservers[0] = None;
@@ -147,7 +147,7 @@ fn a_drained_disk_can_be_taken_out_with_the_only_copies() {
         (cluster.status()["servers"][0]["replicas"].as_u64()? > 0).then_some(())
     });
     let drain = format!("chunkserver drain s1 --disk {}/", first.display());
-    assert!(cluster.refusal(&drain).contains("drain the whole server"));
+    assert!(cluster.refusal(&drain).contains("drain the whole chunkserver"));
     assert!(cluster.refusal("chunkserver drain s1 --disk /none").contains("no disk /none"));
     let restart = |cluster: &mut Cluster, data: String, flags: &[&str]| {
         cluster.chunkservers[0].take().unwrap().stop();
@@ -171,7 +171,7 @@ fn a_drained_disk_can_be_taken_out_with_the_only_copies() {
     let mount = cluster.mount("again");
     assert!(fs::read(mount.path("file")).unwrap() == noise(1, 3 << 20));
     until("the drain is an event", 20, || {
-        text(&cluster.tool("events").stdout).contains("begun the drain of disk").then_some(())
+        text(&cluster.tool("events").stdout).contains("started the drain of disk").then_some(())
     });
 }
 
@@ -190,7 +190,7 @@ fn a_removed_master_that_still_runs_reports_no_outage() {
         cluster.masters[index]
             .as_ref()?
             .log()
-            .contains("removed from its group: stop it")
+            .contains("removed from the cluster: stop it")
             .then_some(())
     });
     assert!(!super::scrape(&cluster.master_metrics(index)).contains("no_leader"));
@@ -198,5 +198,5 @@ fn a_removed_master_that_still_runs_reports_no_outage() {
         "mooseng",
         &["--masters", &format!("{address},{}", cluster.masters_flag()), "health"],
     );
-    assert!(!text(&said.stdout).contains("no master leads"), "{}", text(&said.stdout));
+    assert!(!text(&said.stdout).contains("there is no leader"), "{}", text(&said.stdout));
 }

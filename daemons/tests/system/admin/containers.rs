@@ -53,7 +53,7 @@ fn only_members_of_a_group_get_into_its_trash_and_its_snapshots() {
     for groups in MEMBERS {
         said(&inside, 0, "rm open/f");
         assert!(
-            in_groups(&inside, groups, "$M undo open/f; cat open/f").ends_with("back\nold\n"),
+            in_groups(&inside, groups, "$M undo open/f; cat open/f").ends_with("restored\nold\n"),
             "{groups:?}"
         );
         assert_eq!(in_groups(&inside, groups, "cat closed/in/.snapshots/s/f"), "old\n");

@@ -134,9 +134,9 @@ fn outlives_its_cluster(mut shell: Shell, name: &str, store: &str) {
         shell.ok("mooseng receive $S one --copy 3 --only /moved/soft > /dev/null; find one"),
         "one\none/moved\none/moved/soft\n"
     );
-    shell.fails("mooseng receive $S none --only big", &["has no /big"]);
-    shell.fails("mooseng receive $S none --at 2020-01-01", &["no such copy"]);
-    shell.fails("mooseng key key2; mooseng receive ${S}2 none", &["another key"]);
+    shell.fails("mooseng receive $S none --only big", &["does not contain /big"]);
+    shell.fails("mooseng receive $S none --at 2020-01-01", &["no such backup in the repository"]);
+    shell.fails("mooseng key key2; mooseng receive ${S}2 none", &["different encryption key"]);
     assert!(!shell.path("none").exists());
     assert_eq!(
         shell.json("mooseng prune $S --last 1 --dry-run")["dropped"].as_array().unwrap().len(),
@@ -185,7 +185,7 @@ fn a_copy_in_minio_outlives_its_cluster() {
     ]);
     until("MinIO answers", 180, || {
         let said = shell.command("mooseng receive s3://bucket --key key --list").output().unwrap();
-        text(&said.stderr).contains("no finished copy").then_some(())
+        text(&said.stderr).contains("no finished backups").then_some(())
     });
     shell.fails("mooseng receive s3://other --key key --list", &["create the bucket"]);
     shell.fails(
@@ -200,7 +200,7 @@ fn keeps_backups(shell: &mut Shell, store: &str) {
     let cluster = Cluster::start("bucket", Options::new(1, 1));
     let backup = format!("mooseng --masters {} backup {store}", cluster.masters_flag());
     shell.fails(&backup, &["add --key"]);
-    shell.fails(&format!("mooseng restore {store} --newest --data none"), &["there is no backup"]);
+    shell.fails(&format!("mooseng restore {store} --newest --data none"), &["no backups found"]);
     let made = [0, 1].map(|nth| {
         cluster.admin(&format!("volume create /v{nth}"));
         let made = shell.json(&format!("sleep 1; {backup} --key key --last 1"));
@@ -223,14 +223,14 @@ fn damage_is_named_and_the_rest_is_restored() {
     let pack = shell.packs().pop().unwrap();
     let harms: [(&str, &dyn Fn()); 3] = [
         ("is damaged", &|| Damage::flip(1_500_000).apply(&pack)),
-        ("is cut short", &|| Damage::cut(1_500_000).apply(&pack)),
+        ("is truncated", &|| Damage::cut(1_500_000).apply(&pack)),
         ("is missing", &|| fs::remove_file(&pack).unwrap()),
     ];
     for (words, harm) in harms {
         shell.ok("rm -rf back store; cp -a whole store");
         harm();
         shell.fails("mooseng receive store --key key --verify", &["/old", words, "--full"]);
-        shell.fails("mooseng receive store --key key back", &["/old", words, "1 names"]);
+        shell.fails("mooseng receive store --key key back", &["/old", words, "1 entries"]);
         assert_eq!(shell.ok("cd back; cat new; ls -A"), "new\nnew\nold.partial\n");
     }
     shell.ok("mooseng send $C store --key key --full; mooseng receive store --key key back; cmp m/old back/old");
@@ -238,7 +238,7 @@ fn damage_is_named_and_the_rest_is_restored() {
     shell.ok("mooseng send $C store --key key; rm $(ls store/copies/* | tail -n 1)");
     shell.ok("mooseng send $C store --key key");
     shell.ok("n=$(ls store/copies | tail -n 1); rm store/copies/$n store/ballots/copies-$n-*");
-    shell.fails("mooseng send $C store --key key", &["had lost the one before"]);
+    shell.fails("mooseng send $C store --key key", &["the previous one is missing"]);
     shell.ok("mv store away; mkdir store");
     shell.fails("mooseng send $C store --key key", &["mount its disk"]);
 }
@@ -278,7 +278,7 @@ fn a_sender_goes_on_after_a_full_store_and_a_kill_and_health_knows_the_age() {
     let (cluster, _mount) = shell.cluster("resume", Options::new(1, 2));
     let image = Image::in_memory(&shell.path("small"), "size=1m");
     shell.ok("head -c 5000000 /dev/urandom > m/file");
-    shell.fails("mooseng send $C small --key key", &["No space left", "make room"]);
+    shell.fails("mooseng send $C small --key key", &["No space left", "free up space"]);
     image.remount("size=64m");
     let mut slow = shell
         .command("exec mooseng send $C small --key key --limit 20K")
@@ -286,12 +286,12 @@ fn a_sender_goes_on_after_a_full_store_and_a_kill_and_health_knows_the_age() {
         .spawn()
         .unwrap();
     until("a pack is stored", 120, || shell.path("small/packs").read_dir().ok()?.next()?.ok());
-    shell.fails("mooseng send $C small --key key", &["another `mooseng send` runs"]);
+    shell.fails("mooseng send $C small --key key", &["another `mooseng send` is using"]);
     slow.kill().unwrap();
     slow.wait().unwrap();
     shell.ok("mooseng send $C small --key key --alert-after 1ms; mooseng receive small --key key back; cmp m/file back/file");
     until("the copy is old", 60, || {
-        text(&cluster.tool("health").stdout).contains("the copy of volume / in").then_some(())
+        text(&cluster.tool("health").stdout).contains("the off-site backup of volume / in").then_some(())
     });
     shell.fails("mooseng --credential $C snapshot create / mine", &[]);
     shell.fails(
@@ -307,7 +307,7 @@ fn a_locked_snapshot_and_its_volume_stay_until_the_lock_ends() {
     let (_cluster, _mount) = shell.cluster("lock", Options::new(1, 2));
     shell.ok("mooseng volume create /v; mooseng snapshot create /v long; mooseng snapshot create /v short");
     shell.fails("mooseng snapshot lock /v long --until 2200-01-01", &["at most 90 d"]);
-    shell.fails("mooseng snapshot lock /v long --until 2020-01-01", &["no time in the future"]);
+    shell.fails("mooseng snapshot lock /v long --until 2020-01-01", &["not a time in the future"]);
     shell.ok("mooseng snapshot lock /v long --for 30d; mooseng snapshot lock /v long --for 1ms");
     shell.fails("mooseng snapshot delete /v long", &["is locked for another"]);
     shell.fails("mooseng volume remove /v", &[]);
@@ -335,7 +335,7 @@ fn an_encrypted_backup_shows_no_name_and_opens_only_with_its_key() {
     shell.fails("mooseng check sealed", &["--key"]);
     shell.fails("mooseng key other; mooseng check sealed --key other", &["another key"]);
     shell.ok("mooseng check sealed --key key; mooseng restore sealed --key key --data restored");
-    shell.fails("mooseng key key", &["is not replaced"]);
+    shell.fails("mooseng key key", &["the file already exists"]);
 }
 
 #[test]

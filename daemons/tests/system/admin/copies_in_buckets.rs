@@ -90,7 +90,7 @@ fn a_self_signed_certificate_is_trusted_only_if_it_is_named_and_for_its_own_host
 
         shell.fails(&format!("{RECEIVE} --list"), &["certificate", "AWS_CA_BUNDLE"]);
         for variable in ["AWS_CA_BUNDLE", "SSL_CERT_FILE"] {
-            let words = if is_right { "no finished copy" } else { "certificate" };
+            let words = if is_right { "no finished backups" } else { "certificate" };
             shell.fails(&format!("{variable}=tls.pem {RECEIVE} --list"), &[words]);
         }
     }

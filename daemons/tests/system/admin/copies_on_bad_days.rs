@@ -100,13 +100,13 @@ fn health_knows_a_missing_backup_and_a_failed_job() {
         until(words, 60, || (has_words() == is_there).then_some(()));
     };
 
-    health_says("the export copy is for off-site backups", true);
+    health_says("export copy is for off-site backups", true);
     shell.ok(SEND);
     health_says("is for off-site backups", false);
     shell.ok(&format!("mooseng offsite report $C store verify exit-code; {SEND}"));
-    health_says("its last verification has failed", true);
+    health_says("the last verification failed", true);
     shell.ok("mooseng offsite report $C store verify success");
-    health_says("has failed", false);
+    health_says(" failed", false);
 }
 
 /// What a cluster says about the volumes below /home, without their numbers.
@@ -302,7 +302,7 @@ fn a_restore_names_what_another_copy_has_left_in_the_directory() {
     assert_eq!(shell.json(&format!("{RECEIVE} back"))["extra"], 0);
 
     let said = shell.ok(&format!("rm m/dir/old; {SEND}; {RECEIVE} back 2>&1"));
-    assert!(said.contains("also has 1 names") && said.contains("/dir/old"), "{said}");
+    assert!(said.contains("also contains 1 entries") && said.contains("/dir/old"), "{said}");
     assert_eq!(shell.json(&format!("{RECEIVE} back --only kept"))["extra"], 0);
 }
 

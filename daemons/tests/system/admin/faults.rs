@@ -1,7 +1,7 @@
 //! Ten faults strike real daemons. `status`, `health`, the metrics, the events and the page must
 //! name each within 30 s.
 
-use super::{Pages, scrape};
+use super::{Dashboard, scrape};
 use crate::common::cluster::{Cluster, Options, count};
 use crate::common::{alone, need_fuse, noise, pause, refused, text, turn, until};
 use crate::programs::is_installed;
@@ -21,7 +21,7 @@ fn options(masters: usize, chunkservers: usize) -> Options {
 }
 
 /// Waits until every way to the administrator names a finding of this check.
-fn is_named(cluster: &Cluster, pages: &Pages, check: &str) {
+fn is_named(cluster: &Cluster, dashboard: &Dashboard, check: &str) {
     let has = |list: &Value| count(list, |one| one["check"] == check) > 0;
     let metrics = until(&format!("{check} is named"), 30, || {
         let health = cluster.tool("--json health");
@@ -38,7 +38,7 @@ fn is_named(cluster: &Cluster, pages: &Pages, check: &str) {
         // Without a leader no event can be committed.
         let is_event = || check == "no_leader" || has(&cluster.admin("events"));
         let is_shown = || {
-            has(&cluster.status()["problems"]) && has(&pages.json("state")["status"]["problems"])
+            has(&cluster.status()["problems"]) && has(&dashboard.json("state")["status"]["problems"])
         };
         (has(&said["problems"]) && is_event() && is_shown()).then_some(metrics)
     });
@@ -92,7 +92,7 @@ fn absent_masters_and_servers_are_named() {
     need_fuse();
     let mut cluster = Cluster::start("absent", options(3, 2).limit("server_dead_ms", 4000));
     let mount = cluster.mount("mount");
-    let pages = Pages::start(&cluster);
+    let dashboard = Dashboard::start(&cluster);
     fs::write(mount.path("file"), noise(1, 100_000)).unwrap();
     mount.unmount();
     // The machine's own disk may be nearly full.
@@ -104,18 +104,18 @@ fn absent_masters_and_servers_are_named() {
     );
     let follower = (cluster.leader() + 1) % 3;
     cluster.masters[follower] = None;
-    is_named(&cluster, &pages, "master_silent");
+    is_named(&cluster, &dashboard, "master_silent");
     cluster.chunkservers[0] = None;
-    is_named(&cluster, &pages, "server_dead");
+    is_named(&cluster, &dashboard, "server_dead");
     assert_eq!(cluster.admin("file at-risk")["no_redundancy"], json!(["/file"]));
     assert_eq!(cluster.admin("file at-risk --without s1,s2")["unreadable"], json!(["/file"]));
     cluster.chunkservers[1] = None;
-    is_named(&cluster, &pages, "chunks_unreadable");
+    is_named(&cluster, &dashboard, "chunks_unreadable");
     assert_eq!(cluster.admin("region unreadable")["unreadable"], json!(["/file"]));
-    assert_eq!(pages.json("at-risk")["unreadable"], json!(["/file"]));
+    assert_eq!(dashboard.json("at-risk")["unreadable"], json!(["/file"]));
     let leader = cluster.leader();
     cluster.masters[leader] = None;
-    is_named(&cluster, &pages, "no_leader");
+    is_named(&cluster, &dashboard, "no_leader");
     assert!(text(&cluster.tool("status").stdout).contains("? unreadable"));
     cluster.start_all();
     until("the complaints end", 60, || is_clear(cluster.try_status()?).then_some(()));
@@ -128,7 +128,7 @@ fn absent_masters_and_servers_are_named() {
 fn labels_mean_what_was_meant() {
     let _turn = turn();
     let mut cluster = Cluster::start("meant", options(1, 3));
-    let pages = Pages::start(&cluster);
+    let dashboard = Dashboard::start(&cluster);
     for (index, labels) in
         ["region=eu rack=a", "Region=eu,RACK=b", "region=EU"].into_iter().enumerate()
     {
@@ -152,17 +152,17 @@ fn labels_mean_what_was_meant() {
     cluster.masters[0] = None;
     cluster.options.env.push(("MOOSENG_NODE__LABELS".to_owned(), "Region=Eu".to_owned()));
     cluster.start_master(0);
-    is_named(&cluster, &pages, "label_misread");
+    is_named(&cluster, &dashboard, "label_misread");
 }
 
 #[test]
 fn racks_regions_and_clocks_are_named() {
     let _turn = turn();
     let mut cluster = Cluster::start("labels", options(1, 3));
-    let pages = Pages::start(&cluster);
+    let dashboard = Dashboard::start(&cluster);
     (0..3)
         .for_each(|index| restart_with(&mut cluster, index, &[("MOOSENG_NODE__LABELS", "rack=a")]));
-    is_named(&cluster, &pages, "one_rack");
+    is_named(&cluster, &dashboard, "one_rack");
     for (index, labels) in
         ["region=eu,rack=a", "region=eu,rack=a", "region=us"].into_iter().enumerate()
     {
@@ -172,8 +172,8 @@ fn racks_regions_and_clocks_are_named() {
         (cluster.admin("region list")["eu"]["alive"] == 2).then_some(())
     });
     (cluster.chunkservers[0], cluster.chunkservers[1]) = (None, None);
-    is_named(&cluster, &pages, "region_silent");
-    is_named(&cluster, &pages, "rack_silent");
+    is_named(&cluster, &dashboard, "region_silent");
+    is_named(&cluster, &dashboard, "rack_silent");
     if is_installed("faketime", "faketime --version") {
         let library =
             Command::new("faketime").args(["now", "printenv", "LD_PRELOAD"]).output().unwrap();
@@ -183,7 +183,7 @@ fn racks_regions_and_clocks_are_named() {
             0,
             &[("LD_PRELOAD", library.trim()), ("FAKETIME", "+1h"), ("DONT_FAKE_MONOTONIC", "1")],
         );
-        is_named(&cluster, &pages, "wrong_clock");
+        is_named(&cluster, &dashboard, "wrong_clock");
     }
 }
 
@@ -196,7 +196,7 @@ fn slow_full_and_failed_disks_are_named() {
     let cluster =
         Cluster::start("disks", Options { chunkserver_disk: Some(160 << 20), ..options(1, 2) });
     let mount = cluster.mount("mount");
-    let pages = Pages::start(&cluster);
+    let dashboard = Dashboard::start(&cluster);
     let mut file = File::create(mount.path("file")).unwrap();
     let is_over = AtomicBool::new(false);
     let slow = cluster.chunkservers[0].as_ref().unwrap();
@@ -210,7 +210,7 @@ fn slow_full_and_failed_disks_are_named() {
                 }
             });
             let named = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-                is_named(&cluster, &pages, check)
+                is_named(&cluster, &dashboard, check)
             }));
             is_over.store(true, Relaxed);
             named.unwrap();
@@ -228,7 +228,7 @@ fn slow_full_and_failed_disks_are_named() {
         });
     });
     cluster.images.iter().for_each(|image| image.fill());
-    is_named(&cluster, &pages, "disks_full");
+    is_named(&cluster, &dashboard, "disks_full");
     cluster.images.iter().for_each(|image| image.free());
     // EXT4_IOC_SHUTDOWN makes every later call on the file system fail.
     let disk = File::open(cluster.chunkserver_dir(0)).unwrap();
@@ -239,7 +239,7 @@ fn slow_full_and_failed_disks_are_named() {
             == 0;
     if is_installed("ext4 on a loop device", if is_ext4 { "true" } else { "false" }) {
         file.write_all(&noise(2, 2 << 20)).unwrap();
-        is_named(&cluster, &pages, "disk_failed");
+        is_named(&cluster, &dashboard, "disk_failed");
         let listed = text(&cluster.tool("chunkserver disks").stdout);
         assert!(
             listed.lines().any(|line| line.contains("/chunkserver0 ") && line.contains("failed")),

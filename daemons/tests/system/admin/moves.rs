@@ -36,10 +36,10 @@ fn a_file_without_a_name_is_linked_and_converted_while_it_is_open() {
     ok("mooseng", &["class", "set", "--existing", first.dir.to_str().unwrap(), "2+1"]);
     assert!(
         ok("mooseng", &["class", "get", path.to_str().unwrap()])
-            .contains("1.0 MiB wait for conversion")
+            .contains("1.0 MiB waiting for conversion")
     );
     until("status names the pause", 20, || {
-        text(&cluster.tool("status").stdout).contains("converted; moves are paused").then_some(())
+        text(&cluster.tool("status").stdout).contains("converted; data movement is paused").then_some(())
     });
     for (speed, mib) in [("default", 32), ("100M", 100)] {
         cluster.admin(&format!("move limit {speed}"));

@@ -17,9 +17,9 @@ fn a_volume_takes_no_more_than_its_quota() {
     cluster.admin("volume create /home");
     cluster.admin("volume create /home/ann");
     for (words, why) in [
-        ("--bytes -1", "is no limit"),
-        ("--bytes 0", "is no limit"),
-        ("--inodes 5GB", "is no limit"),
+        ("--bytes -1", "is not a valid limit"),
+        ("--bytes 0", "is not a valid limit"),
+        ("--inodes 5GB", "is not a valid limit"),
     ] {
         assert!(cluster.refusal(&format!("quota /home {words}")).contains(why), "{words}");
     }
@@ -46,14 +46,14 @@ fn a_volume_takes_no_more_than_its_quota() {
         ""
     );
     let problems = cluster.status()["problems"].to_string();
-    assert!(problems.contains("volume /home has used 95% of its quota of bytes"), "{problems}");
+    assert!(problems.contains("volume /home has used 95% of its space quota"), "{problems}");
     assert_eq!(run("rm home/ann/f; head -c 20M /dev/zero > home/g"), "");
     assert!(run("$M undo home/ann/f").contains("Disk quota exceeded"));
-    assert!(run("rm home/g; $M undo home/ann/f; ls -A home/ann").ends_with("is back\nf\ng\n"));
+    assert!(run("rm home/g; $M undo home/ann/f; ls -A home/ann").ends_with("was restored\nf\ng\n"));
     assert_eq!(run("cd home; seq 200 | xargs touch 2>&1 | grep -c 'quota exceeded'"), "104\n");
     // What has filled the quota fits again, although the mount has an allowance for its creates.
     let refill = "rm home/[0-9]*; mkdir home/d; head -c 1M /dev/zero | split -b 64K - home/d/; rm -r home/d; $M undo home/d; rm -r home/d";
-    assert_eq!(run(refill), "home/d: 17 names with 1.0 MiB are back\n");
+    assert_eq!(run(refill), "home/d: 17 entries (1.0 MiB) were restored\n");
     assert_eq!(cluster.admin("quota /home --inodes none")["bytes_max"], 20 << 20);
     assert_eq!(
         run(

@@ -59,7 +59,7 @@ fn the_oldest_names_give_way_to_a_writer_and_an_event_says_so() {
         "{left}"
     );
     until("an event tells of the loss", 10, || {
-        cluster.admin("events").to_string().contains("MiB from the trash").then_some(())
+        cluster.admin("events").to_string().contains(") from the trash").then_some(())
     });
     cluster.admin("backup keep 3h");
     assert_eq!(said(&here, 0, &format!("for n in 1 2 3; do rm new; {}; done", put("new", 30))), "");

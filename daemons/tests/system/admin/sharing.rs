@@ -1,11 +1,11 @@
 //! Who has changed what, who causes the load, and limits of the load.
 
-use super::{Pages, get};
+use super::browser::Browser;
+use super::{Dashboard, get};
 use crate::common::cluster::{Cluster, Options};
 use crate::common::{
     Daemon, json, ok, one_line, program, refused, text, turn, unprivileged, until,
 };
-use crate::programs::is_installed;
 use serde_json::{Value, json};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -135,7 +135,7 @@ fn the_trash_says_who_has_removed_a_name_without_a_feed() {
     );
     assert!(!ok("mooseng", &["trash", &dir]).contains('\x1b'));
     let said = ok("mooseng", &["undo", "--dry-run", &dir]);
-    assert!(said.contains(&format!("removed by {USER} on {host}")), "{said}");
+    assert!(said.contains(&format!("deleted by {USER} on {host}")), "{said}");
 }
 
 /// A cgroup that ends with this value.
@@ -176,13 +176,11 @@ fn top_and_the_page_name_the_user_and_the_cgroup_of_a_storm() {
     let lines = text(&cluster.tool("top --by job").stdout);
     assert!(lines.contains("<img src=x") && !lines.contains('\x1b'), "{lines}");
 
-    if is_installed("chromium", "command -v chromium") {
-        let pages = Pages::start(&cluster);
-        let mut browser = Command::new("chromium");
-        browser.args(["--headless", "--no-sandbox", "--virtual-time-budget=2000", "--dump-dom"]);
-        browser.arg(format!("--user-data-dir={}", cluster.temp.dir("browser").display()));
-        let page = text(&browser.arg(pages.url("#load")).output().unwrap().stdout);
-        assert!(page.contains("&lt;img src=x") && !page.contains("<img"), "{page}");
+    if let Some(mut browser) = Browser::start(&cluster.temp.dir("browser")) {
+        let dashboard = Dashboard::start(&cluster);
+        browser.open(&dashboard.url("#load"));
+        browser.wait_for_text("<img src=x");
+        assert_eq!(browser.eval("document.querySelectorAll('img').length"), 0);
     }
     storm.kill();
     fs::write(mount.path("blue/file"), [1; 5000]).unwrap();

@@ -29,7 +29,7 @@ fn a_removed_tree_is_read_and_cloned_from_its_snapshot() {
     open.write_all(&noise(1, 700_000)).unwrap();
     let before = tree::hash(&here.path("tree"));
     let taken = ok("mooseng", &["snapshot", "create", here.dir.to_str().unwrap(), "first"]);
-    assert_eq!(taken, "volume / has the snapshot first\n");
+    assert_eq!(taken, "created snapshot first of volume /\n");
     open.write_all(b"later").and(open.sync_all()).unwrap();
     tree::assert_same("the snapshot", &before, &tree::hash(&there.path("tree/.snapshots/first")));
     fs::remove_dir_all(here.path("tree")).unwrap();
@@ -57,8 +57,8 @@ fn a_removed_tree_is_read_and_cloned_from_its_snapshot() {
     assert_eq!(cluster.admin("check")["violations"].as_array().map(Vec::len), Some(0));
     for (words, why) in [
         ("create / first", "choose another name"),
-        ("create / a/b", "cannot name a snapshot"),
-        (&format!("create / {}", "n".repeat(256)), "cannot name a snapshot"),
+        ("create / a/b", "is not a valid snapshot name"),
+        (&format!("create / {}", "n".repeat(256)), "is not a valid snapshot name"),
         ("delete . first", "not on a MooseNG mount"),
         ("delete / third", "has no snapshot third"),
     ] {
@@ -131,10 +131,10 @@ fn diff_names_each_change_and_undo_takes_it_back() {
     let stored = || here.stats()["client"]["written_bytes"].clone();
     let before = stored();
     for (words, why) in [
-        ("t --to s", "or let --delete replace it; all names but 1 are back"),
+        ("t --to s", "or use --delete to replace it; all but 1 of the entries were restored"),
         ("t --to ../t", "has no snapshot"),
-        ("t/new --to s", "did not exist at snapshot s"),
-        (".snapshots/s/t --to s", "lies in a snapshot"),
+        ("t/new --to s", "did not exist in snapshot s"),
+        (".snapshots/s/t --to s", "is inside a snapshot"),
         ("/proc/none --to s", "not on a MooseNG mount"),
     ] {
         let line = run(&format!("mooseng undo {words} > /dev/null"));
@@ -143,16 +143,16 @@ fn diff_names_each_change_and_undo_takes_it_back() {
     assert_eq!(run("rm t/kind; mooseng undo t --to s > /dev/null; mooseng diff t s"), "+ t/new\n");
     let equal = "rsync -niaHAXc --delete kept/ t/";
     for line in ["mooseng undo . --to s --delete", "rm -r t; mooseng undo t/ --to s"] {
-        assert!(run(line).ends_with("are back\n"), "{line}");
+        assert!(run(line).ends_with("were restored\n"), "{line}");
         assert_eq!(said(&there, 0, equal), "", "{line}");
     }
     assert_eq!(stored(), before, "no byte was copied");
-    assert_eq!(run("mooseng undo t --to s"), "t: 0 names with 0 B are back\n");
+    assert_eq!(run("mooseng undo t --to s"), "t: 0 entries (0 B) were restored\n");
     assert_eq!(
         run("rm t/same; mooseng undo t --to now"),
-        "t: 1 name with 48.8 KiB is back from snapshot s\n"
+        "t: 1 entry (48.8 KiB) was restored from snapshot s\n"
     );
-    assert!(run("mooseng undo t --to 'yesterday 14:00'").contains("none up to that time"));
+    assert!(run("mooseng undo t --to 'yesterday 14:00'").contains("none taken at or before that time"));
     // Equal files that have been linked or parted since are not as they were.
     assert_eq!(run("cp -a t/same t/twin; cp -a t/same kept/twin; touch -r t kept"), "");
     cluster.admin("snapshot create / twins");
@@ -176,7 +176,7 @@ fn a_user_gets_back_all_that_they_may_read() {
     let line = said(&mount, 1000, undo);
     assert!(
         line.contains("t/secret: Permission denied")
-            && line.ends_with("all names but 1 are back\n1\n"),
+            && line.ends_with("all but 1 of the entries were restored\n1\n"),
         "{line}"
     );
     assert_eq!(said(&mount, 0, "cat t/closed/f t/own; stat -c %a t/closed"), "old\nold\n555\n");

@@ -18,22 +18,22 @@ fn undo_brings_back_what_was_removed_or_replaced() {
     let make = "mkdir -p kept/sub/deep kept/empty; cd kept; for f in a sub/b sub/deep/c $(printf %0255d 1); do head -c 50000 /dev/urandom > $f; done; \
         ln sub/b hard; ln -s a soft; mkfifo pipe; truncate -s 9M hard; setfacl -m u:7:r hard; setfacl -dm u:8:r sub; cd ..; cp -a kept t; sync .";
     assert_eq!(run(make), "");
-    assert!(run("$M undo t").contains("the trash has nothing of"));
+    assert!(run("$M undo t").contains("the trash has nothing for"));
     let at_once = "mkdir u; for n in 1 2 3 4 5; do cat kept/a > u/$n; rm u/$n; done; $M undo u; for f in u/*; do cmp kept/a $f; done; rm -r u";
-    assert!(run(at_once).ends_with("are back\n"));
+    assert!(run(at_once).ends_with("were restored\n"));
     let stored = || here.stats()["client"]["written_bytes"].clone();
     let before = stored();
     // Each undo follows its removal at once, when the mount has cached the trash of before.
     for _ in 0..2 {
         assert_eq!(
             run("rm -r t; $M undo t; ls -A"),
-            "t: 11 names with 195.3 KiB are back\nkept\nt\n"
+            "t: 11 entries (195.3 KiB) were restored\nkept\nt\n"
         );
         assert_eq!(said(&there, 0, "rsync -niaHAXc --delete kept/ t/"), "");
     }
-    assert_eq!(run("$M undo t"), "t: 0 names with 0 B are back\n");
-    assert!(run("rm -r t/sub/deep t/a; $M undo t").starts_with("t: 3 names"));
-    assert!(run("rm -r t; mkdir t; $M undo t").starts_with("t: 10 names"));
+    assert_eq!(run("$M undo t"), "t: 0 entries (0 B) were restored\n");
+    assert!(run("rm -r t/sub/deep t/a; $M undo t").starts_with("t: 3 entries"));
+    assert!(run("rm -r t; mkdir t; $M undo t").starts_with("t: 10 entries"));
     assert_eq!(run("rsync -niaHAXcO --delete kept/ t/"), "");
     assert_eq!(stored(), before, "no byte was copied");
     assert_eq!(
@@ -42,7 +42,7 @@ fn undo_brings_back_what_was_removed_or_replaced() {
         ),
         "bad\n"
     );
-    assert!(run("$M undo t --since soon").contains("is no time in the past"));
+    assert!(run("$M undo t --since soon").contains("is not a time in the past"));
     assert!(cluster.status()["history"]["trash_bytes"].as_u64() > Some(500_000));
     assert_eq!(cluster.admin("check")["violations"].as_array().map(Vec::len), Some(0));
     cluster.admin("history / --empty-trash");
@@ -51,7 +51,7 @@ fn undo_brings_back_what_was_removed_or_replaced() {
             .then_some(())
     });
     assert_eq!(cluster.admin("history / off")["history"], "off");
-    assert!(run("rm t/a; $M undo t/a").contains("the trash has nothing of"));
+    assert!(run("rm t/a; $M undo t/a").contains("the trash has nothing for"));
 }
 
 /// SQLite would roll its last transaction back by an old journal, and git would refuse to work
@@ -80,7 +80,7 @@ fn undo_leaves_out_the_journals_and_locks_that_programs_have_removed() {
         ["rm app/notes; $M undo app", "rm -rf app; $M undo app", "cd app; rm -rf ../app; $M undo ."]
     {
         let line = run(removal);
-        assert!(line.ends_with("such as journals, need --all\n"), "{removal}: {line}");
+        assert!(line.contains("use --all to include temporary files") && line.ends_with(" skipped)\n"), "{removal}: {line}");
         assert_eq!(
             run(&format!(
                 "cd app; git status -s -uno; {commit}; sqlite3 db 'select a from t; update t set a = 2; update t set a = 1'"
@@ -91,7 +91,7 @@ fn undo_leaves_out_the_journals_and_locks_that_programs_have_removed() {
     // A program that removes a whole tree means all of it, although it has written the files
     // itself.
     let own = "python3 -c 'import os, shutil; os.mkdir(\"d\"); open(\"d/f\", \"w\").write(\"x\"); shutil.rmtree(\"d\")'";
-    assert_eq!(run(&format!("{own}; $M undo d; cat d/f")), "d: 2 names with 1 B are back\nx");
+    assert_eq!(run(&format!("{own}; $M undo d; cat d/f")), "d: 2 entries (1 B) were restored\nx");
     assert!(run("$M undo app --all; ls app").contains("db-journal"));
 }
 

@@ -197,7 +197,7 @@ fn a_deleted_claim_comes_back_from_the_trash_without_a_copy() {
 
     driver.create(of_class("c", 1 << 30, &[("history", "off")]));
     delete("c");
-    assert!(text(&restore("c").stderr).contains("the trash has no volume /k8s/c"));
+    assert!(text(&restore("c").stderr).contains("volume /k8s/c is not in the trash"));
     assert_eq!(driver.cluster.admin("check")["violations"], serde_json::json!([]));
 }
 
@@ -217,7 +217,7 @@ fn a_directory_of_a_snapshot_stays_readable_through_crashes() {
         let held = File::open(pod.target.path(path)).unwrap();
         let file = format!("/proc/self/fd/{}/f", held.as_raw_fd());
         for _ in 0..2 {
-            let restarts = || driver.parts[1].log().matches("and runs again").count();
+            let restarts = || driver.parts[1].log().matches("crashed and was restarted").count();
             let before = restarts();
             driver.crash_mount();
             until("another process serves", 30, || (restarts() > before).then_some(()));

@@ -111,7 +111,7 @@ fn pods_share_a_claim_within_its_size() {
         let args = Vec::from_iter(
             ["--credential", &driver.credential].into_iter().chain(words.split(' ')),
         );
-        assert!(one_line("mooseng", &args, 1).contains("manages only"), "{words}");
+        assert!(one_line("mooseng", &args, 1).contains("can only manage"), "{words}");
     }
 }
 

@@ -54,7 +54,7 @@ fn commands_and_metrics_name_a_claim_and_notice_a_silent_mount() {
     assert!(log.lines().any(|it| it.contains("shop/db") && it.contains("pvc-1")), "{log}");
     until("an event names the claim of the removed volume", 20, || {
         let events = text(&driver.cluster.tool("events").stdout);
-        events.contains("removed volume /k8s/pvc-1 of claim shop/db with").then_some(())
+        events.contains("removed volume /k8s/pvc-1 (claim shop/db) and").then_some(())
     });
 }
 

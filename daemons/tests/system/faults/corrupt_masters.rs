@@ -60,7 +60,7 @@ fn repairs(cluster: &Cluster, index: usize) -> usize {
         .as_ref()
         .unwrap()
         .log()
-        .matches("tables of this master are repaired")
+        .matches("repaired this master's metadata")
         .count()
 }
 
@@ -203,7 +203,7 @@ fn the_state_before_an_entry_is_exported_and_restored() {
     assert!(running.contains(dir.to_str().unwrap()), "{running}");
     cluster.stop_all();
     let beyond = refused("mooseng-master", &mut export(&cluster, entry + 1000), 1);
-    assert!(beyond.contains("choose one of these") && !file.exists(), "{beyond}");
+    assert!(beyond.contains("choose an entry in that range") && !file.exists(), "{beyond}");
     assert!(export(&cluster, entry).status().unwrap().success());
 
     fs::remove_dir_all(&dir).unwrap();

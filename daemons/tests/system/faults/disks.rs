@@ -85,7 +85,7 @@ fn a_server_starts_with_a_read_only_disk_and_its_only_copies_are_rescued() {
     let daemon = server(&cluster, port, &[&bad, &good], &[]);
     problem(&cluster, "chunks_unreadable");
     let removal = format!("chunkserver remove-disk s1 {}", bad.display());
-    assert!(text(&cluster.tool(&removal).stderr).contains("may have their only replicas"));
+    assert!(text(&cluster.tool(&removal).stderr).contains("may hold their only replicas"));
     daemon.stop();
     drop(hiding);
     let _daemon = server(&cluster, port, &[&bad, &good], &[]);
@@ -119,7 +119,7 @@ fn a_wiped_disk_is_replaced_under_a_writer_and_the_new_one_gets_its_share() {
         });
         let stops = Stop(&stop);
         fs::remove_file(two.0.join("superblock")).unwrap();
-        assert!(problem(&cluster, "disk_failed").contains("has vanished"));
+        assert!(problem(&cluster, "disk_failed").contains("has disappeared"));
         let removal = format!("chunkserver remove-disk s1 {path}");
         until("the disk can go", 60, || cluster.tool(&removal).status.success().then_some(()));
         two.1.unmount();
@@ -196,7 +196,7 @@ fn a_disk_without_inodes_keeps_its_replicas_and_a_new_one_must_be_a_disk() {
         text(&cluster.tool(&format!("chunkserver add-disk s1 {}", dir.display())).stderr)
     };
     assert!(refusal(&inside).contains("lies on a MooseNG mount"));
-    assert!(refusal(&two.0).contains("another directory is at"));
+    assert!(refusal(&two.0).contains("a different directory is now at"));
     drop(above);
     fs::create_dir(&below).unwrap();
     assert!(refusal(&below).contains("inside the data directory"));

@@ -18,7 +18,7 @@ fn a_master_without_descriptors_keeps_its_connections() {
     cluster.wait_until_up();
     pause(2000);
 
-    let changes = || master.log().matches("addresses have changed").count();
+    let changes = || master.log().matches("addresses changed").count();
     let before = changes();
     let limit = ["--nofile=3:", "--pid", &master.pid().to_string()];
     assert!(Command::new("prlimit").args(limit).status().unwrap().success());

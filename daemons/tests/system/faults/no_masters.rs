@@ -55,7 +55,7 @@ fn without_a_majority_calls_wait_and_fail_with_eio() {
     let log = mount.daemon.as_ref().unwrap().log();
     for parts in [["fsync", "\"file\"", "write-back"], ["operation=", "(i1)", "masters"]] {
         let is_it = |line: &str| {
-            line.contains("fails with EIO") && parts.iter().all(|it| line.contains(it))
+            line.contains("failed with EIO") && parts.iter().all(|it| line.contains(it))
         };
         assert!(log.lines().any(is_it), "no line has {parts:?}: {log}");
     }

@@ -91,7 +91,7 @@ impl Unsaved {
     fn without_writable_dir(name: &str) -> Unsaved {
         let mut unsaved = Unsaved::evicted(name, &format!("--volume / --all-as {USER}:{USER}"));
         unsaved.resume();
-        unsaved.await_warning("only in the mount's memory");
+        unsaved.await_warning("only in the client's memory");
         unsaved
     }
 
@@ -145,13 +145,13 @@ fn a_rescued_file_is_whole_and_private() {
     assert_eq!(owner_and_mode(&copy), (USER, 0o640));
     assert_eq!(owner_and_mode(&unsaved.rescue_dir()), (USER, 0o700));
     assert!(fs::read(unsaved.admin.path(FILE)).unwrap() == committed(), "the mount is fenced");
-    unsaved.await_warning("is rescued to");
+    unsaved.await_warning("was rescued to");
 
     let Unsaved { writer, cluster, .. } = &unsaved;
     writer.daemon.as_ref().unwrap().signal(Signal::TERM);
     until("an event outlasts the mount", 60, || {
         let events = text(&cluster.tool("events").stdout);
-        events.lines().any(|it| it.contains("a mount has ended") && it.contains(FILE)).then_some(())
+        events.lines().any(|it| it.contains("a client exited") && it.contains(FILE)).then_some(())
     });
 }
 

@@ -37,13 +37,13 @@ fn data_begins_on_one_kind_and_moves_to_the_other_with_age() {
     put(&cluster.mount("lenient").path("other"), &bytes);
     let (new, _third) = disk(&cluster, "new", "size=200m");
     let refused = cluster.tool(&format!("chunkserver add-disk s1 {} --kind nvme", fast.display()));
-    assert!(text(&refused.stderr).contains("its settings give"), "{refused:?}");
+    assert!(text(&refused.stderr).contains("settings assign device class"), "{refused:?}");
     cluster.admin(&format!("chunkserver add-disk s1 {} --kind NVMe", new.display()));
     until("both files are on their kind", 60, || replicas(&slow).filter(|count| *count == 0));
 
     for (words, remedy) in [
-        ("--on ssd --on hdd", "before and behind --after"),
-        ("--on a/b", "give one word"),
+        ("--on ssd --on hdd", "once before and once after --after"),
+        ("--on a/b", "use one word"),
         ("--after 1h", "an age and a layout"),
     ] {
         let output = cluster.tool(&format!("class create other 1+0 {words}"));
@@ -66,7 +66,7 @@ fn a_drain_that_cannot_fit_is_refused_and_when_forced_says_what_it_waits_for() {
     put(&mount.path("file"), &noise(1, 40 << 20));
     let _second = server(&cluster, port + 1, &[&small.0], &[]);
     let refusal = text(&cluster.tool("chunkserver drain s1").stderr);
-    assert!(refusal.contains("do not fit elsewhere"), "{refusal}");
+    assert!(refusal.contains("will not fit elsewhere"), "{refusal}");
     let mut forced = cluster.command("mooseng");
     forced.args(["--masters", &cluster.masters_flag(), "chunkserver", "drain", "s1", "--force"]);
     assert!(forced.env("SUDO_USER", "operator").output().unwrap().status.success());

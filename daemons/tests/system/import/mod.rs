@@ -52,7 +52,7 @@ fails 'use --delete' source ours/new
 import source ours/new --delete; import source ours/new --verify; diff <(list source) <(list witness/new)
 import source ours/parts --part 1/2; import source witness/parts --part 2/2; diff <(list source) <(list ours/parts)
 mv source away; mkdir source; fails 'source is empty' source ours/new --delete
-fails 'on a MooseNG mount' away elsewhere; fails 'its cluster' ours/new witness/new --move"#;
+fails 'on a MooseNG mount' away elsewhere; fails 'the same cluster' ours/new witness/new --move"#;
     run("import", lines);
 }
 
@@ -62,7 +62,7 @@ fn a_move_loses_nothing() {
 list source > before; mkdir ours/top
 for time in 0.3 0.5 0.7 0.9; do killed $time source ours/top/new --move; done
 import source ours/top/new --move; test -z "$(find source ! -type d)"
-fails 'leave out --delete' source ours/top/new --delete
+fails 'omit --delete' source ours/top/new --delete
 /usr/bin/python3 -c 'import os; os.getxattr("witness/top/new/c", "user.mooseng.moved")'
 fails 'files of --move' source ours/top --delete
 echo later > source/first; fails 'may have moved' source ours/top/new --move
@@ -101,7 +101,7 @@ echo work >> witness/new/a/1; echo work > saved; mv saved witness/new/a/2; echo 
 chmod 600 witness/new/a/3; chmod 700 witness/new/a; echo work >> witness/new/a/b/4
 echo later > source/a/2; echo later > source/c/5; rm -r source/a/b
 import source ours/new --delete --dry-run; grep -q 'conflict: ours/new/a/b/own' out
-fails '6 names have changed in the target' source ours/new --delete
+fails '6 entries changed in the target' source ours/new --delete
 cmp source/c/5 witness/new/c/5; test "$(ls witness/new/a/b | xargs)" = '4 own'
 test "$(cat witness/new/a/{1,2,b/4,b/own} | grep -ac work)" = 4; test "$(stat -c %a witness/new/a{,/3} | xargs)" = '700 600'
 import source ours/new --delete --exclude /a

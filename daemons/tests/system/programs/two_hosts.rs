@@ -242,7 +242,7 @@ for byte in range(3):
         one.flush()
         flock(files[at], fcntl.LOCK_UN)";
         hosts.run(&format!("/usr/bin/python3 -c \"{program}\" {arguments}"));
-        logged(&hosts, "writes through a mapping")
+        logged(&hosts, "writing through mmap")
     };
     hosts.run("head -c 4096 /dev/zero > here/file");
     assert_eq!(write("unlocked here here"), [0, 0]);

@@ -104,7 +104,7 @@ def check_undo_by_another_user_publishes_nothing(one: Bucket, two: Bucket, home:
     one.fill("open", ACL="public-read")
     home.chmod(0o777)
     one.delete_object("open")
-    assert "lacks these S3 settings" in undo(home / "open", uid=OWNER + 1)
+    assert "S3 settings not restored" in undo(home / "open", uid=OWNER + 1)
     assert two.read("open") == b"open" and one.public("open") == []
 
 

@@ -29,18 +29,18 @@ fn no_journal_comes_back_without_its_database() {
     let Some(desk) = desk("undo-foreign-journal") else { return };
     for path in ["db", "."] {
         let line = format!("{MAKE}; rm db; {OTHER}; mv db db.bad; mooseng undo {path}");
-        assert_says(&keeps_row(&desk, &line), &["db-journal: left out"]);
+        assert_says(&keeps_row(&desk, &line), &["db-journal: skipped"]);
     }
     let listed =
         "sqlite3 d/db 'create table t(a); begin; insert into t values(1)' '.shell ls d' commit";
     let line = format!(
         "mkdir d; echo Rome > d/travel-journal; {listed}; mv d/db d/final; rm -r d; mooseng undo d; ls d"
     );
-    assert_says(&desk.run(&line), &["d/db-journal: left out", "--all\nfinal\ntravel-journal\n"]);
+    assert_says(&desk.run(&line), &["d/db-journal: skipped", " skipped)\nfinal\ntravel-journal\n"]);
     let moved_in = format!(
         "{MAKE}; mv db backup; {KILLED}; rm db*; mv backup db; rm db; mooseng undo db; test ! -e db-wal"
     );
-    assert_says(&keeps_row(&desk, &moved_in), &["db-wal: left out"]);
+    assert_says(&keeps_row(&desk, &moved_in), &["db-wal: skipped"]);
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_database_comes_back_with_its_log_or_names_it() {
         format!("rm db*; {OTHER}; mooseng undo {FIRST}"),
         format!("rm db*; {KILLED}; sqlite3 db 'drop table t'; mooseng undo {FIRST}"),
         "ls; rm db-wal db-shm db; mooseng undo db".into(),
-        "rm db-wal db-shm db; mooseng undo db > said; mooseng undo $(sed -n 's/.*db-wal: left out.* undo //p' said)".into(),
+        "rm db-wal db-shm db; mooseng undo db > said; mooseng undo $(sed -n 's/.*db-wal: skipped.* undo //p' said)".into(),
     ] {
         keeps_row(&desk, &format!("{KILLED}; {rest}"));
     }

@@ -22,11 +22,11 @@ fn a_removal_comes_back_whole_whichever_threads_have_written() {
             });
         }
     });
-    assert_eq!(desk.run("rmdir pool; mooseng undo pool"), "pool: 41 names with 0 B are back\n");
-    assert_eq!(desk.run("rm -v l/* > log; mooseng undo l"), "l: 400 names with 0 B are back\n");
+    assert_eq!(desk.run("rmdir pool; mooseng undo pool"), "pool: 41 entries (0 B) were restored\n");
+    assert_eq!(desk.run("rm -v l/* > log; mooseng undo l"), "l: 400 entries (0 B) were restored\n");
     let by_name =
         "mkdir -p n/s; touch n/a n/s/b; rm -v n/a n/s/b > log; rmdir n/s n; mooseng undo n";
-    assert_eq!(desk.run(by_name), "n: 4 names with 0 B are back\n");
+    assert_eq!(desk.run(by_name), "n: 4 entries (0 B) were restored\n");
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn a_program_that_removes_its_tree_gets_no_old_journal_back() {
         "c.commit(); os.unlink('d/db'); os.rmdir('d/tmp'); os.rmdir('d')",
     ] {
         python(&format!("{begin}; {rest}"));
-        assert_says(&desk.run("mooseng undo d"), &["d/db-journal: left out", "need --all"]);
+        assert_says(&desk.run("mooseng undo d"), &["d/db-journal: skipped", "use --all to include"]);
         assert_eq!(python(count), "1\n[]\n", "{rest}");
     }
     let watched = "mkdir -p r/.git; touch r/Cargo.lock r/.git/index.lock; ls r/.git; rm r/.git/index.lock; rm -r r";
@@ -94,11 +94,11 @@ fn a_slow_removal_comes_back_whole_and_older_ones_are_named() {
     }
     assert_says(
         &desk.run("mooseng undo d"),
-        &["d/old: left out, because it was removed earlier", "d: 4 names"],
+        &["d/old: skipped: deleted earlier", "d: 4 entries"],
     );
     let said = desk.fails(ROOT, "mooseng undo kept");
     let since = said.split('\'').nth(1).expect(&said);
-    assert_says(&desk.run(&format!("mooseng undo kept --since '{since}'")), &["kept: 1 name"]);
+    assert_says(&desk.run(&format!("mooseng undo kept --since '{since}'")), &["kept: 1 entry"]);
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn undo_names_what_it_leaves_out() {
     let said = desk.run_as(ANN, "mooseng undo d");
     assert_says(
         &said,
-        &["d/bobs: left out", "d/closed: left out", "d/taken: left out", "d: 1 name"],
+        &["d/bobs: skipped", "d/closed: skipped", "d/taken: skipped", "d: 1 entry"],
     );
     let version = said.split("undo ").nth(1).and_then(|rest| rest.lines().next()).unwrap();
     assert_eq!(
@@ -124,7 +124,7 @@ fn an_earlier_directory_of_the_same_name_is_named() {
     let desk = Desk::new("undo-twice");
     let said =
         desk.run("for f in one two; do mkdir w; echo 1 > w/$f; rm -r w; done; mooseng undo w");
-    let (_, rest) = said.split_once("to add its names, undo ").expect(&said);
+    let (_, rest) = said.split_once("to restore its contents, undo ").expect(&said);
     desk.run(&format!(
         "mooseng undo '{}'; test -f w/one -a -f w/two",
         rest.lines().next().unwrap()
@@ -152,7 +152,7 @@ fn an_undo_that_a_quota_stops_names_its_part_and_goes_on_there() {
     desk.cluster.admin("quota / --bytes 4M");
     let said = desk.run("! mooseng undo t");
     let part = desk.run("ls -d .mooseng-undo-*");
-    assert_says(&said, &["t: not back yet", part.trim()]);
+    assert_says(&said, &["t: partly restored", part.trim()]);
     desk.run("rm other; mooseng undo t; sha1sum -c sums; ! ls -d .mooseng-undo-*");
 }
 

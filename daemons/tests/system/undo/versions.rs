@@ -9,7 +9,7 @@ fn undo_puts_no_version_over_later_work_unless_it_is_named() {
         .run("echo 1 > f; touch -d '2020-12-24 10:00Z' f; sed -i s/1/2/ f; mooseng undo f; cat f");
     assert_says(
         &said,
-        &["f: the version of 2020-12-24 10:00:00 UTC replaces that of 20", "is back\n1\n"],
+        &["f: the version from 2020-12-24 10:00:00 UTC replaces the one from 20", "was restored\n1\n"],
     );
     for (nth, work) in [
         "echo 3 > $f",
@@ -24,7 +24,7 @@ fn undo_puts_no_version_over_later_work_unless_it_is_named() {
         desk.run(&format!("f=f{nth}; echo 3 > older; echo 1 > $f; sed -i s/1/2/ $f; {work}"));
         assert_says(
             &desk.fails(ROOT, &format!("mooseng undo f{nth}")),
-            &["has changed since", " UTC", "/trash/"],
+            &["was modified after", " UTC", "/trash/"],
         );
         assert_eq!(desk.run(&format!("cat f{nth}")), "3\n", "{work}");
     }
@@ -43,20 +43,20 @@ fn undo_takes_several_paths_and_a_dry_run_changes_nothing() {
     let before = state();
     assert_says(
         &desk.run("mooseng undo --dry-run a b d"),
-        &["a: in the trash since 20", "b: the version of", "d: 3 names with 2 B would be back"],
+        &["a: in the trash since 20", "b: the version from", "d: 3 entries (2 B) would be restored"],
     );
     let said = desk.run("mooseng undo -n t --to s --delete");
     assert_says(
         &said,
         &[
-            "t/gone: missing",
-            "t/f: the version of",
-            "t/new: newer",
-            "t: 3 names with 4 B would be back",
+            "t/gone: deleted since",
+            "t/f: the version from",
+            "t/new: not in the snapshot",
+            "t: 3 entries (4 B) would be restored",
         ],
     );
     assert_eq!(state(), before);
-    assert_says(&desk.fails(ROOT, "mooseng undo a never b ./b d"), &["nothing of never"]);
+    assert_says(&desk.fails(ROOT, "mooseng undo a never b ./b d"), &["nothing for never"]);
     assert_eq!(desk.run("cat a b d/s/f"), "1\n1\n1\n");
     let all: serde_json::Value =
         serde_json::from_str(&desk.run("mooseng --json undo t/f t/gone --to s")).unwrap();
@@ -80,7 +80,7 @@ fn a_restored_database_is_not_left_beside_a_newer_log_in_silence() {
         desk.run("mooseng undo c/db --to s --delete > /dev/null; ls c"),
         "db\nlive\nlive-wal\nother\n"
     );
-    assert_says(&desk.run("mooseng undo c --to s"), &["c/other: newer than the snapshot"]);
+    assert_says(&desk.run("mooseng undo c --to s"), &["c/other: not in the snapshot"]);
 }
 
 #[test]
@@ -92,11 +92,11 @@ fn a_directory_that_was_closed_since_the_snapshot_stays_closed() {
     desk.run_as(ANN, "mkdir -p d/{mode,group,acl,denied,opened}; chmod 750 d/group; chmod 700 d/acl d/opened; setfacl -m u:1003:rx d/acl");
     desk.snapshot("s");
     desk.run_as(ANN, "cd d; chmod 700 mode; chgrp 200 group; setfacl -b acl; setfacl -m u:1003:0 denied; chmod 755 opened; for d in *; do echo secret > $d/f; done");
-    assert_says(&desk.run_as(ANN, "mooseng undo d --to s"), &["d/mode: closed to some users"]);
+    assert_says(&desk.run_as(ANN, "mooseng undo d --to s"), &["d/mode: permissions were tightened"]);
     assert_eq!(desk.run_as(EVE, "cat d/{mode,group,acl,denied,opened}/f 2> /dev/null || true"), "");
     assert_says(
         &desk.run_as(ANN, "mooseng undo d/mode --to s --all"),
-        &["d/mode: open to more users"],
+        &["d/mode: accessible to more users"],
     );
     assert_eq!(
         desk.run_as(ANN, "mooseng undo d --to s --delete > /dev/null; mooseng diff d s"),
@@ -123,7 +123,7 @@ fn no_link_of_a_snapshot_leads_into_the_present() {
     desk.snapshot("s");
     desk.run("rm d; mkdir d; echo mine > d/f; echo other > elsewhere/f");
     for line in ["mooseng undo d/f --to s", "mooseng diff d/f s"] {
-        assert_says(&desk.fails(ROOT, line), &["did not exist at snapshot s"]);
+        assert_says(&desk.fails(ROOT, line), &["did not exist in snapshot s"]);
     }
     assert_eq!(desk.run("cat d/f"), "mine\n");
 }

@@ -106,7 +106,7 @@ const CASES: &[Case] = &[
     ("tables: a page of early rows flipped", StoppedDisk::flip_early_page),
     ("tables: all pages zeroed", StoppedDisk::zero_pages),
     ("tables: cut", |disk| disk.cut(TABLES, Expected::Refused(TABLES))),
-    ("tables: gone", |disk| disk.remove(TABLES, Expected::Refused("the tables are at 0"))),
+    ("tables: gone", |disk| disk.remove(TABLES, Expected::Refused("database is at entry 0"))),
     ("tables: an older copy restored", StoppedDisk::restore_tables),
 ];
 
@@ -700,7 +700,7 @@ impl StoppedDisk {
             self.handle().remove(&format!("wal/{name}")).expect("remove");
         }
         self.handle().sync_dir("wal").expect("sync");
-        Expected::Refused("holds no log")
+        Expected::Refused("contains no log")
     }
 
     fn overwrite_free_segments(&mut self) -> Expected {
@@ -728,7 +728,7 @@ impl StoppedDisk {
         // If there was no checkpoint yet at that time, there are no older tables to restore.
         let Some(older) = self.older.0.get(TABLES).cloned() else { return Expected::Harmless };
         self.write(TABLES, &older);
-        Expected::Refused("the tables are at")
+        Expected::Refused("database is at entry")
     }
 
     fn flip_pages(&mut self) -> Expected {

@@ -83,7 +83,7 @@ async fn run(seed: u64) {
         sleep(FOLLOWED / 2).await;
         world.set_address(&original, old);
         world.restart(&original).await;
-        refused(world, &original, "runs already").await;
+        refused(world, &original, "is already running").await;
     } else if way == 4 {
         old_copy_waits(&day, &original, &clone, Leader::Any).await;
     } else {
@@ -101,7 +101,7 @@ async fn run(seed: u64) {
         world.restart(&clone).await;
         sleep(Duration::from_millis(rng.range(1, 3_000))).await;
         world.set_address(&clone, new);
-        refused(world, &clone, "runs already").await;
+        refused(world, &clone, "is already running").await;
         if is_master {
             world.kill(&original);
             world.restart(&clone).await;
@@ -146,7 +146,7 @@ async fn old_copy_waits(day: &Day, original: &str, clone: &str, leader: Leader) 
         address_changes::followed(day).await;
         world.restart(original).await;
     }
-    refused(world, clone, "runs already").await;
+    refused(world, clone, "is already running").await;
 }
 
 /// The original has become the leader. Its followers refuse the clone until one of them leads.

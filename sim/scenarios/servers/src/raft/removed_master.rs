@@ -61,7 +61,7 @@ async fn remove_two_beside_dead(seed: u64) {
 
     let outcomes = tokio::join!(biased; cluster.remove_master(world, one), cluster.remove_master(world, other));
     match &outcomes {
-        (Ok(()), Err(why)) | (Err(why), Ok(())) if why.contains("do not answer") => {
+        (Ok(()), Err(why)) | (Err(why), Ok(())) if why.contains("are unreachable") => {
             stats::count("removals refused");
         }
         _ => violation(Oracle::Availability, format!("two removals end with {outcomes:?}")),
@@ -104,7 +104,7 @@ async fn run(seed: u64) {
     // The leader notices that a master is silent after three election timeouts.
     tokio::time::sleep(world.limits().election_max * 4).await;
     match cluster.remove_master(world, number).await {
-        Err(why) if why.contains("do not answer") => stats::count("removals refused"),
+        Err(why) if why.contains("are unreachable") => stats::count("removals refused"),
         other => violation(
             Oracle::Availability,
             format!("{down} is down, and the removal of {removed}: {other:?}"),

@@ -60,7 +60,7 @@ async fn run(seed: u64) {
     let lost_machine = machine(world, &view, lost);
     let other = machine(world, &view, homes[0]);
     if plan::strikes(FaultClass::Kill) {
-        is_refused(world, cluster, lost, "is alive").await;
+        is_refused(world, cluster, lost, "is still running").await;
         world.power_loss(&lost_machine);
         tokio::time::sleep(world.limits().server_suspect * 3 / 2).await;
         is_refused(world, cluster, lost, "may come back").await;
@@ -69,7 +69,7 @@ async fn run(seed: u64) {
         world.kill(&other);
         dies(world, cluster, lost).await;
         dies(world, cluster, homes[0]).await;
-        is_refused(world, cluster, lost, "can not be read without").await;
+        is_refused(world, cluster, lost, "cannot be read without").await;
         world.restart(&other).await;
         is_removed(world, cluster, lost).await;
         comes_back(world, cluster, &lost_machine).await;
