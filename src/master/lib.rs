@@ -531,10 +531,9 @@ async fn enter(
         (Arc::new(move || incarnation.clone()), vec![Place::on(disk)]);
     let mut keeper = Keeper::load(admission, process).map_err(StartError::Credential)?;
     if member.node == 0 {
-        let refused =
-            |why| StartError::Credential(format!(
-                "this master was not admitted to the cluster: {why}"
-            ));
+        let refused = |why| {
+            StartError::Credential(format!("this master was not admitted to the cluster: {why}"))
+        };
         // The first reason goes to the log, because the start would otherwise be silent for a
         // minute.
         match keeper.enter(superblock::JOIN_DEADLINE / 12).await {

@@ -144,7 +144,10 @@ async fn route(shared: Arc<Shared>, peer: Arc<Peer>, request: Incoming) -> Answe
         calls::CopyTables::METHOD
             if peer.proof.is_none() && authority::gate(&shared, &shared.raft.view())?.is_some() =>
         {
-            return Err(Refusal::new(RefusalCode::Unproven, "metadata is never sent over a plaintext connection"));
+            return Err(Refusal::new(
+                RefusalCode::Unproven,
+                "metadata is never sent over a plaintext connection",
+            ));
         }
         _ => gate::raft(&shared, &peer)?,
     }

@@ -2,9 +2,9 @@
 //! of maintenance.
 
 use super::state::{Outcome, State};
-use super::tables::{Counters, Events, Samples, ServerSamples, Servers};
+use super::tables::{Counters, Events, Masters, Samples, ServerSamples, Servers};
 use mooseng_core::errno::Errno;
-use mooseng_core::ids::ServerId;
+use mooseng_core::ids::{NodeId, ServerId};
 use mooseng_core::pb;
 use mooseng_tables::{Read, TableError};
 
@@ -52,6 +52,23 @@ impl State<'_> {
                 self.db.first_rows::<ServerSamples>(&from, Some(&to), cmd.servers.len() * 4)?
             {
                 self.db.delete::<ServerSamples>(&key)?;
+            }
+        }
+        self.record_hosts(cmd)
+    }
+
+    /// Keeps the host names, so that a later leader can name a server that it has never heard from.
+    fn record_hosts(&mut self, cmd: &pb::MonitorCmd) -> Outcome<()> {
+        for (server, host) in &cmd.server_hosts {
+            if let Some(row) = self.db.get::<Servers>(&ServerId(*server))? {
+                let row = pb::ServerRow { host: host.clone(), ..row };
+                self.db.put::<Servers>(&ServerId(*server), &row)?;
+            }
+        }
+        for (node, host) in &cmd.master_hosts {
+            if let Some(row) = self.db.get::<Masters>(&NodeId(*node))? {
+                let row = pb::MasterRow { host: host.clone(), ..row };
+                self.db.put::<Masters>(&NodeId(*node), &row)?;
             }
         }
         Ok(())

@@ -34,9 +34,12 @@ pub(super) fn proposal(kind: &Kind, rules: u32) -> Result<Cow<'_, Kind>, Errno> 
             let policy = cmd.policy.clone().filter(|_| !lacks(Feature::Regions));
             Kind::PutClass(pb::PutClassCmd { policy, after: None, ..cmd.clone() })
         }
-        Kind::Monitor(cmd) if lacks(Feature::Rates) => {
-            Kind::Monitor(pb::MonitorCmd { servers: Default::default(), ..cmd.clone() })
-        }
+        Kind::Monitor(cmd) if lacks(Feature::HostNames) => Kind::Monitor(pb::MonitorCmd {
+            events: cmd.events.clone(),
+            sample: cmd.sample,
+            servers: if lacks(Feature::Rates) { Default::default() } else { cmd.servers.clone() },
+            ..Default::default()
+        }),
         _ => return Ok(Cow::Borrowed(kind)),
     }))
 }

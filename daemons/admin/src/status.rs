@@ -44,6 +44,7 @@ pub struct Status {
     pub free_bytes: u64,
     /// How many chunks lack one shard, how many two, and so on.
     pub chunks_by_missing: Vec<u64>,
+    pub chunks_by_redundancy: Vec<RedundancyCount>,
     /// By their kind, the working disks of the servers that answer.
     pub kinds: BTreeMap<String, Kind>,
     /// Unknown without a leader, and with older masters.
@@ -60,6 +61,24 @@ pub struct Status {
     pub busiest: Option<super::busiest::Busiest>,
     #[serde(skip)]
     pub default_layout: pb::Layout,
+}
+
+/// The number of chunks with one layout and one number of available replicas or shards.
+#[derive(Serialize)]
+pub struct RedundancyCount {
+    pub data: u32,
+    pub parity: u32,
+    pub available: u32,
+    pub readable: bool,
+    pub chunks: u64,
+}
+
+impl From<&pb::RedundancyCount> for RedundancyCount {
+    fn from(count: &pb::RedundancyCount) -> RedundancyCount {
+        let pb::RedundancyCount { layout, available, is_readable, chunks } = *count;
+        let pb::Layout { data, parity } = layout.unwrap_or_default();
+        RedundancyCount { data, parity, available, readable: is_readable, chunks }
+    }
 }
 
 /// The disks of one kind together.
@@ -292,6 +311,7 @@ impl From<pb::StatusReply> for Status {
             counted_seconds: reply.counted_ms / 1000,
             free_bytes: reply.free_bytes,
             chunks_by_missing: reply.chunks_by_missing,
+            chunks_by_redundancy: reply.chunks_by_redundancy.iter().map(Into::into).collect(),
             kinds: kinds(&reply.servers),
             upkeep: reply.upkeep.map(Upkeep::from),
             quotas: reply

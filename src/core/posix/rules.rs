@@ -129,6 +129,8 @@ pub enum Feature {
     JobReports,
     /// The first name of a nameless file can replace another file.
     ReplacingLinks,
+    /// The tables keep the host names of masters and chunkservers.
+    HostNames,
 }
 
 impl Feature {
@@ -145,7 +147,7 @@ impl Feature {
             | DefaultMoveLimit | Disks | Clocks | Objects | WholeVolumes | OwnerQuotas => RULES_0_4,
             ObjectDeadlines | Invitations | Sending | BucketSettings | ManySubdirs | Feeds
             | Rates | Claims => RULES_0_5,
-            GuardedSettings | Resumption | JobReports | ReplacingLinks => RULES_0_6,
+            GuardedSettings | Resumption | JobReports | ReplacingLinks | HostNames => RULES_0_6,
         }
     }
 

@@ -76,9 +76,10 @@ pub(crate) async fn propose(shared: &Shared, kind: Kind) -> Result<pb::Outcome, 
 pub(crate) async fn commit(shared: &Shared, kind: Kind) -> Result<(), Refusal> {
     let errno = propose(shared, kind).await?.errno;
     Errno::check(errno).map_err(|errno| {
-        Refusal::new(RefusalCode::Busy, format!(
-            "the request conflicted with a concurrent change ({errno}): try again"
-        ))
+        Refusal::new(
+            RefusalCode::Busy,
+            format!("the request conflicted with a concurrent change ({errno}): try again"),
+        )
     })
 }
 

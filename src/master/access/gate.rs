@@ -302,12 +302,10 @@ pub(crate) async fn joining(shared: &Shared, peer: &Peer) -> Result<(), Refusal>
     judge(shared, peer, |view, standing| match standing {
         Standing::Anyone if authority::gate(shared, view)?.is_none() => Ok(()),
         Standing::Master(_) => still_master(shared, peer),
-        _ => {
-            Err(denied(
-                "only an admitted master may join: use a join token from `mooseng invite master` \
-                 or `mooseng token master`"
-            ))
-        }
+        _ => Err(denied(
+            "only an admitted master may join: use a join token from `mooseng invite master` \
+                 or `mooseng token master`",
+        )),
     })
     .await
 }

@@ -133,7 +133,10 @@ async fn enforce(shared: &Shared) -> Result<(), Failure> {
 /// Changes the roster, and waits until the chunkservers have it.
 pub(super) async fn settle_roster(shared: &Shared, why: Change) -> Result<(), Failure> {
     if !authority::change_roster(shared, why).await? {
-        return Err(Failure::new(Code::Unavailable, "a membership change is in progress: try again"));
+        return Err(Failure::new(
+            Code::Unavailable,
+            "a membership change is in progress: try again",
+        ));
     }
     Ok(chunkservers::await_servers(shared).await?)
 }
@@ -227,10 +230,9 @@ pub(super) fn page<T: Table<Key: Default>, M: prost::Message>(
         [] | [_] => Some(T::Key::default()),
         [id, key @ ..] => T::Key::decode(key).filter(|_| *id == T::ID),
     };
-    let from = from
-        .ok_or_else(|| Failure::invalid(
-            "invalid page token: pass the `next` value from the previous reply"
-        ))?;
+    let from = from.ok_or_else(|| {
+        Failure::invalid("invalid page token: pass the `next` value from the previous reply")
+    })?;
     let mut all = Vec::new();
     let mut bytes = 0;
     for (nth, row) in view.range::<T>(&from, None).enumerate() {

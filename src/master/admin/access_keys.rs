@@ -64,7 +64,8 @@ fn vet_key(key: &pb::AccessKeyRow) -> Result<(), Failure> {
 /// Returns when no gateway accepts the key any more.
 pub(super) async fn revoke(shared: &Shared, id: String) -> Result<(), Failure> {
     vet_rules(shared, Feature::Objects)?;
-    let unknown = format!("there is no S3 access key {}: see `mooseng s3 key list`", pb::clip(&id, 64));
+    let unknown =
+        format!("there is no S3 access key {}: see `mooseng s3 key list`", pb::clip(&id, 64));
     if authority::propose(shared, Kind::RevokeAccessKey(id)).await?.errno != 0 {
         return Err(Failure::not_found(unknown));
     }

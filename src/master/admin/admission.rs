@@ -44,7 +44,10 @@ pub(crate) async fn enrol(
     incoming: Incoming,
 ) -> Result<Outgoing, Refusal> {
     if peer.proof.is_none() || incoming.body.len() > REQUEST_BYTES_MAX {
-        return Err(Refusal::new(RefusalCode::BadRequest, "the enrolment request is too large or does not use TLS"));
+        return Err(Refusal::new(
+            RefusalCode::BadRequest,
+            "the enrolment request is too large or does not use TLS",
+        ));
     }
     let request = incoming.decode::<calls::Enrol>()?;
     // A local caller that has read this master's key from its directory shows that key, and names
@@ -63,9 +66,10 @@ pub(crate) async fn enrol(
             }
             Ok(Outgoing::new::<calls::Enrol>(&reply))
         }
-        Ok(_) => {
-            Err(Refusal::new(RefusalCode::Internal, "the leader's reply does not match the request"))
-        }
+        Ok(_) => Err(Refusal::new(
+            RefusalCode::Internal,
+            "the leader's reply does not match the request",
+        )),
         Err(failure) if failure.code == Code::PermissionDenied => {
             Err(gate::denied(failure.message))
         }
@@ -97,9 +101,9 @@ pub(super) async fn decide(
     let caller = view.get::<Parties>(&enrolment.key.to_vec()).map_err(broken)?;
     match caller {
         Some(known) if known.key == party.key && known.role == party.role => {}
-        Some(known) if known.key == party.key => return Err(refused(
-            "the identity key is registered with a different role"
-        )),
+        Some(known) if known.key == party.key => {
+            return Err(refused("the identity key is registered with a different role"));
+        }
         Some(known) if gate::is_administrator(&known) => admit(shared, party).await?,
         Some(known) if known.role() == NodeRole::Chunkserver && known.role == party.role => {
             if known.node == 0 {
@@ -314,8 +318,11 @@ pub(super) async fn admit_by_code(
         return Err(Failure::invalid(text));
     }
     if like.is_some() && !shared.raft.has(Feature::Guards) {
-        let why = super::why_old_rules(shared, "upgrade them, or remove any that are \
-                                                permanently lost");
+        let why = super::why_old_rules(
+            shared,
+            "upgrade them, or remove any that are \
+                                                permanently lost",
+        );
         return Err(Failure::not_now(format!("--like: {why}")));
     }
     let exports = Vec::from_iter(is_mount.then(|| like.unwrap_or_else(|| own_export(&party))));

@@ -58,9 +58,10 @@ impl Caller {
                 gate::still_master(shared, peer)?;
                 Ok(named.clone().map_or(Caller::Trusted, Caller::Key))
             }
-            _ if matches!(call, Call::Enrol(_)) => {
-                Err(Refusal::new(RefusalCode::Unproven, "only a master may forward an enrolment request"))
-            }
+            _ if matches!(call, Call::Enrol(_)) => Err(Refusal::new(
+                RefusalCode::Unproven,
+                "only a master may forward an enrolment request",
+            )),
             Standing::Anyone | Standing::Administrator | Standing::Reader => {
                 Ok(Caller::Key(peer.key()))
             }
@@ -79,7 +80,7 @@ impl Caller {
         mut call: Call,
         user: &str,
     ) -> Result<Answer, Failure> {
-        let change = ops::describe(&call);
+        let change = ops::describe(shared, &call);
         let mut manager = None;
         if let Some(key) = self.key(&call) {
             admin::linearizable_view(shared).await?;
@@ -113,10 +114,7 @@ impl Caller {
         // Such tables may lack the revocation of the key.
         let is_stale = raft.is_quarantined() || raft.is_unheard_for(shared.limits.server_suspect);
         if is_stale && self.key(call).is_some() {
-            return Err(Failure::new(
-                Code::Unavailable,
-                "this master currently has no leader",
-            ));
+            return Err(Failure::new(Code::Unavailable, "this master currently has no leader"));
         }
         if self.may(shared, call)? { Ok(()) } else { Err(not_an_administrator()) }
     }

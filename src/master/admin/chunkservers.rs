@@ -102,8 +102,10 @@ async fn needed(shared: &Shared, view: &View, server: ServerId) -> Result<String
     if lost.is_empty() {
         let remedy = match blocked {
             0 => "wait for repair to finish; `mooseng status` shows the time remaining",
-            _ => "repair is waiting for free space or another chunkserver: add a chunkserver, or \
-                  remove files",
+            _ => {
+                "repair is waiting for free space or another chunkserver: add a chunkserver, or \
+                  remove files"
+            }
         };
         return Ok(format!(
             "{waiting} chunks on chunkserver {server} have not been rebuilt elsewhere yet: {remedy}"
@@ -140,8 +142,10 @@ fn keeper(view: &View, chunks: &[ChunkId]) -> Result<String, TableError> {
         }
     }
     Ok(match (is_in_trash, is_in_snapshot) {
-        (true, _) => "empty the trash, which still references these chunks: `mooseng history / \
-                      --empty-trash`",
+        (true, _) => {
+            "empty the trash, which still references these chunks: `mooseng history / \
+                      --empty-trash`"
+        }
         (false, true) => "delete the snapshots that still reference these chunks",
         (false, false) => "run the command again in a moment, once these chunks have been deleted",
     }

@@ -197,9 +197,9 @@ pub(super) fn vet_width(
         return Ok(());
     }
     let remedy = match without {
-        None => format!(
-            "but the cluster has {usable}: add chunkservers, or choose a narrower layout"
-        ),
+        None => {
+            format!("but the cluster has {usable}: add chunkservers, or choose a narrower layout")
+        }
         Some(server) => format!("but without {server} the cluster has {usable}: add one first"),
     };
     let text = format!(

@@ -242,9 +242,8 @@ pub(super) async fn drain_disk(shared: &Shared, request: pb::DrainDiskCmd) -> Re
 }
 
 /// What an administrator has done by this call, for the events.
-pub(super) fn describe(request: &pb::ChangeDiskRequest) -> Option<String> {
+pub(super) fn describe(request: &pb::ChangeDiskRequest, server: &str) -> Option<String> {
     let id = mooseng_core::ids::Uuid::from_bytes;
-    let server = ServerId(request.server);
     Some(match request.change.as_ref()? {
         Change::Add(path) => format!("added disk {path} to chunkserver {server}"),
         Change::Remove(disk) => format!("removed disk {} from chunkserver {server}", id(disk)?),
@@ -313,9 +312,9 @@ pub(super) async fn change_disk(
         Err(CallError::Refused(why)) if why.code == RefusalCode::BadRequest => {
             "its version does not support this command: upgrade it".to_owned()
         }
-        Err(error) => format!(
-            "{error}; check `mooseng chunkserver disks`, and run the command again"
-        ),
+        Err(error) => {
+            format!("{error}; check `mooseng chunkserver disks`, and run the command again")
+        }
     };
     if !refusal.is_empty() {
         return Err(Failure::not_now(format!(

@@ -241,7 +241,8 @@ fn checked(export: Option<pb::ExportRow>) -> Result<pb::ExportRow, Failure> {
     {
         return Err(Failure::invalid(
             "--all-as needs a non-zero user and group, and cannot be combined \
-             with --root".to_owned(),
+             with --root"
+                .to_owned(),
         ));
     }
     let is_limited =

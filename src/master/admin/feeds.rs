@@ -87,7 +87,8 @@ async fn read(shared: &Shared, dir: u64, mut asked: pb::FeedRead) -> Result<Feed
         let applied = shared.applied.notified();
         let view = shared.raft.view();
         let found = shared.raft.read_aside(move || read_feed(&view, dir, &asked)).await;
-        let found = found.ok_or_else(|| Failure::new(Code::Unavailable, "this master is shutting down"))?;
+        let found =
+            found.ok_or_else(|| Failure::new(Code::Unavailable, "this master is shutting down"))?;
         let (reply, has_more) = found.map_err(shared.stops())?;
         if reply.errno != 0 || !reply.changes.is_empty() || seam::now() >= until {
             return Ok(reply);

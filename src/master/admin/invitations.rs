@@ -56,11 +56,9 @@ pub(super) async fn invite(
     let outcome =
         authority::propose(shared, Kind::Invite(pb::InviteCmd { invitation, rotate })).await?;
     Errno::check(outcome.errno).map_err(|errno| match errno {
-        Errno::ENOSPC => {
-            Failure::not_now(
-                "too many outstanding invitations: revoke the earlier ones with --rotate"
-            )
-        }
+        Errno::ENOSPC => Failure::not_now(
+            "too many outstanding invitations: revoke the earlier ones with --rotate",
+        ),
         _ => Failure::not_found(format!(
             "there is no export {export}: use --export to specify one from `mooseng export list`"
         )),

@@ -112,10 +112,9 @@ impl Admin {
         if must_lead(&self.shared).is_ok() {
             // The box keeps the futures of all callers small, and their types shallow.
             let carry_out = Box::pin(self.caller.carry_out(&self.shared, call, &self.user));
-            let panicked =
-                |panic| Failure::new(Code::Internal, format!(
-                    "internal error in the leader: {panic}"
-                ));
+            let panicked = |panic| {
+                Failure::new(Code::Internal, format!("internal error in the leader: {panic}"))
+            };
             return seam::contain(carry_out).await.map_err(panicked)?;
         }
         if let Call::Masters(request) = call {
@@ -123,7 +122,10 @@ impl Admin {
             return Ok(Answer::Masters(orders::carry_out(&self.shared, request).await?));
         }
         let Some((node, address)) = self.shared.raft.leader() else {
-            return Err(Failure::new(Code::Unavailable, "no leader is known: check that a quorum of masters is running"));
+            return Err(Failure::new(
+                Code::Unavailable,
+                "no leader is known: check that a quorum of masters is running",
+            ));
         };
         if node == self.shared.raft.node() {
             let text = "the leader was only just elected: try again";

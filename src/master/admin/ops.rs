@@ -1,6 +1,7 @@
 //! Hands each call of an administrator to the file that carries it out on the leader.
 
 use super::failure::Failure;
+use super::monitor::checks::with_host;
 use super::{
     access, admission, chunkservers, classes, drains, feeds, files, linearizable_view, masters,
     monitor, mounts, orders, quotas, regions, scrubs, snapshots, status, unreadable, upkeep,
@@ -11,6 +12,8 @@ use mooseng_core::ids::{NodeId, ServerId, SessionId, Uuid};
 use mooseng_core::pb;
 use mooseng_core::pb::admin_answer::Answer;
 use mooseng_core::pb::admin_call::Call;
+use mooseng_namespace::tables::{Masters, Servers};
+use mooseng_tables::Read;
 use std::sync::Arc;
 
 /// Carries out a call on the leader. If it succeeds, `change` becomes an event.
@@ -30,18 +33,31 @@ pub(super) async fn carry_out(
     Ok(answer)
 }
 
+fn server_name(shared: &Shared, id: ServerId) -> String {
+    let row = shared.raft.view().get::<Servers>(&id).ok().flatten();
+    with_host(id, &row.unwrap_or_default().host)
+}
+
+fn master_name(shared: &Shared, id: NodeId) -> String {
+    let row = shared.raft.view().get::<Masters>(&id).ok().flatten();
+    with_host(id, &row.unwrap_or_default().host)
+}
+
 /// What the call does to the cluster; `None` if it only reads, or is about one file.
-pub(super) fn describe(call: &Call) -> Option<String> {
+pub(super) fn describe(shared: &Shared, call: &Call) -> Option<String> {
     use pb::access_request::Kind;
+    let server = |id| server_name(shared, ServerId(id));
     let export = |row: &Option<pb::ExportRow>| row.clone().unwrap_or_default().name;
     Some(match call {
         Call::AddMaster(it) => format!("promoted the master at {} to voter", it.address),
-        Call::RemoveMaster(it) => format!("removed master m{}", it.node),
-        Call::DrainServer(it) if it.cancel => {
-            format!("cancelled the drain of chunkserver s{}", it.server)
+        Call::RemoveMaster(it) => {
+            format!("removed master {}", master_name(shared, NodeId(it.node)))
         }
-        Call::DrainServer(it) => format!("started draining chunkserver s{}", it.server),
-        Call::RemoveServer(it) => format!("removed chunkserver s{}", it.server),
+        Call::DrainServer(it) if it.cancel => {
+            format!("cancelled the drain of chunkserver {}", server(it.server))
+        }
+        Call::DrainServer(it) => format!("started draining chunkserver {}", server(it.server)),
+        Call::RemoveServer(it) => format!("removed chunkserver {}", server(it.server)),
         Call::CreateClass(it) => format!("created or changed class {}", it.name),
         Call::RemoveClass(it) => format!("removed class {}", it.name),
         Call::LoseRegion(it) => format!("declared region {} lost", it.region),
@@ -83,11 +99,11 @@ pub(super) fn describe(call: &Call) -> Option<String> {
         Call::DrainDisk(it) => {
             let verb = if it.cancel { "cancelled" } else { "started" };
             let disk = Uuid::from_bytes(&it.disk)?;
-            format!("{verb} the drain of disk {disk} on chunkserver s{}", it.server)
+            format!("{verb} the drain of disk {disk} on chunkserver {}", server(it.server))
         }
         Call::Maintain(it) => {
             let verb = if it.for_ms == 0 { "ended" } else { "started" };
-            let servers: Vec<_> = it.servers.iter().map(|server| format!("s{server}")).collect();
+            let servers: Vec<_> = it.servers.iter().map(|id| server(*id)).collect();
             format!("{verb} maintenance on {}", servers.join(", "))
         }
         Call::SetUpkeep(it) => upkeep::describe(it)?,
@@ -96,7 +112,7 @@ pub(super) fn describe(call: &Call) -> Option<String> {
         Call::Volume(it) => volumes::describe(it)?,
         Call::Quota(it) => quotas::describe(it)?,
         Call::Feed(it) => feeds::describe(it)?,
-        Call::ChangeDisk(it) => drains::describe(it)?,
+        Call::ChangeDisk(it) => drains::describe(it, &server(it.server))?,
         Call::Masters(it) => orders::describe(it)?,
         Call::SetClass(_) | Call::Enrol(_) | Call::Backup(_) | Call::Scrub(_) => return None,
         Call::Status(_) | Call::ListClasses(_) | Call::FileInfo(_) | Call::ListLocks(_) => {

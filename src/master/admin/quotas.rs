@@ -6,7 +6,7 @@ use crate::Shared;
 use crate::jobs::{new_quotas, usage};
 use crate::mounts::flushes::flush_mounts;
 use mooseng_core::errno::Errno;
-use mooseng_core::ids::InodeId;
+use mooseng_core::ids::{InodeId, ROOT};
 use mooseng_core::pb::{self, usage_cmd::Kind};
 use mooseng_core::posix::{Feature, owners::Who};
 use mooseng_namespace::tables::{Counters, Owners, Volumes};
@@ -30,11 +30,11 @@ pub(super) async fn carry_out(
     request: pb::QuotaRequest,
 ) -> Result<pb::QuotaStatus, Failure> {
     vet_rules(shared, request.owner.map_or(Feature::Quotas, |_| Feature::OwnerQuotas))?;
-    let volume = files::resolve(shared, request.base, &request.path).await?.1.volume;
+    let (_, attr) = files::resolve(shared, request.base, &request.path).await?;
+    let volume = attr.volume;
     let broken = shared.stops();
     if !shared.raft.view().get::<Counters>(&0).map_err(broken)?.unwrap_or_default().counted {
-        let text =
-            "the leader is still counting the files that predate the upgrade: try again in \
+        let text = "the leader is still counting the files that predate the upgrade: try again in \
              a minute";
         return Err(Failure::not_now(text));
     }
@@ -61,6 +61,7 @@ pub(super) async fn carry_out(
     let limited_mounts = shared.leader_state().parts.obeying().remove(&volume).unwrap_or(0);
     Ok(pb::QuotaStatus {
         limited_mounts,
+        is_inside: ![volume, ROOT.get()].contains(&attr.inode),
         ..status(&view, (volume, row), &request.shown).map_err(broken)?
     })
 }
@@ -98,6 +99,7 @@ fn status(
         limit: row.limit,
         rates: row.rates,
         limited_mounts: 0,
+        is_inside: false,
         owners,
         user_limit: row.is_by_owner().then(|| row.user_limit.unwrap_or_default()),
         is_counting: (1..u64::MAX).contains(&row.owners_counted_to),

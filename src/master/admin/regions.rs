@@ -162,9 +162,7 @@ pub(super) async fn order(shared: &Shared, request: pb::RegionOrder) -> Result<u
         if region.is_empty()
             || !masters.iter().any(|master| master.voter && master.region == *region)
         {
-            let text = format!(
-                "no voter has the label region={name}: see `mooseng region list`"
-            );
+            let text = format!("no voter has the label region={name}: see `mooseng region list`");
             return Err(Failure::not_found(text));
         }
         if request.regions[..nth].contains(region) {

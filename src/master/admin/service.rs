@@ -123,7 +123,9 @@ impl Admin {
 
     fn answer_health(&self, request: &Request<pb::HealthRequest>) -> Response<pb::HealthReply> {
         let reason = match self.shared.raft.leader() {
-            _ if self.shared.raft.is_quarantined() => "this master is rebuilding its metadata".to_owned(),
+            _ if self.shared.raft.is_quarantined() => {
+                "this master is rebuilding its metadata".to_owned()
+            }
             Some(_) => String::new(),
             None => "no leader is known".to_owned(),
         };

@@ -125,11 +125,9 @@ fn vet(shared: &Shared, volume: u64, kind: &Kind) -> Result<(), Failure> {
         Kind::EmptyTrash(_) if volume != 0 => {
             refused("all volumes share one trash: specify / to empty it")
         }
-        Kind::Take(_) if space::vet_growth(shared).is_err() => {
-            refused(
-                "the leader's disk is nearly full: delete snapshots, or free up space on that disk"
-            )
-        }
+        Kind::Take(_) if space::vet_growth(shared).is_err() => refused(
+            "the leader's disk is nearly full: delete snapshots, or free up space on that disk",
+        ),
         Kind::Take(_) => super::volumes::vet_ready(&row),
         Kind::Lock(lock) if lock.for_ms > lock_ms_max => refused(&format!(
             "a snapshot can be locked for at most {}, not {}: specify a shorter time, or raise \

@@ -78,9 +78,8 @@ async fn begin(shared: &Arc<Shared>) -> Result<(u64, pb::BackupHead), Failure> {
     let backup = seam::rng::random_u64() | 1;
     let mut all = shared.backups.0.lock();
     if all.len() >= BACKUPS_MAX {
-        let text = format!(
-            "{BACKUPS_MAX} metadata backups are already in progress: try again later"
-        );
+        let text =
+            format!("{BACKUPS_MAX} metadata backups are already in progress: try again later");
         return Err(Failure::new(Code::ResourceExhausted, text));
     }
     all.insert(backup, (view, seam::now()));
@@ -114,11 +113,12 @@ pub(super) fn describe(command: &pb::UpkeepCmd) -> Option<String> {
         Kind::KeepMs(ms) => {
             format!("set the backup retention time to {}", super::monitor::checks::span(ms))
         }
-        Kind::MoveBytesPerSecond(limit) => format!(
-            "limited data moves to {limit} bytes per second"
-        ),
+        Kind::MoveBytesPerSecond(limit) => {
+            format!("limited data moves to {limit} bytes per second")
+        }
         Kind::DefaultMoveLimit(_) => "reset the rate limit for data moves to \
-                                      its default".to_owned(),
+                                      its default"
+            .to_owned(),
         Kind::RepairBytesPerSecond(0) => "removed the rate limit for repair".to_owned(),
         Kind::RepairBytesPerSecond(limit) => format!("limited repair to {limit} bytes per second"),
         Kind::DefaultKeepMs(_) | Kind::BackupNs(_) | Kind::FreedEarlyNs(_) | Kind::Restoring(_) => {

@@ -50,9 +50,8 @@ pub(super) async fn describe_claim(shared: &Shared, call: &Call) -> Option<Strin
         return None;
     };
     let row = find(shared, (request.base, &request.path)).await.ok()?;
-    (!row.claim.is_empty()).then(|| {
-        format!("removed volume {} (claim {}) and its files", text(&row.path), row.claim)
-    })
+    (!row.claim.is_empty())
+        .then(|| format!("removed volume {} (claim {}) and its files", text(&row.path), row.claim))
 }
 
 pub(super) async fn carry_out(
@@ -194,8 +193,10 @@ async fn create(
     } else if named(&row.descent) != named(&new.source)
         || new.is_view != (row.stage() == VolumeStage::View)
     {
-        let line =
-            format!("volume {} already exists with a different source: choose another name", text(place.1));
+        let line = format!(
+            "volume {} already exists with a different source: choose another name",
+            text(place.1)
+        );
         return Err(Failure::new(Code::AlreadyExists, line));
     } else if !row.recipe.is_empty() && !new.recipe.is_empty() && row.recipe != new.recipe {
         let line = format!("volume {} already exists with different parameters", text(place.1));
@@ -226,10 +227,9 @@ async fn make(
     new: &pb::NewVolume,
 ) -> Result<(), Failure> {
     let names = Vec::from_iter(path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()));
-    let (name, above) =
-        names.split_last().ok_or_else(|| Failure::invalid(
-            "a new volume needs a name that is not in use"
-        ))?;
+    let (name, above) = names
+        .split_last()
+        .ok_or_else(|| Failure::invalid("a new volume needs a name that is not in use"))?;
     let like = like(shared, new).await?;
     let (view, parent) = files::resolve(shared, base, &above.join(&b'/')).await?;
     let broken = shared.stops();

@@ -93,7 +93,8 @@ pub(crate) async fn refusal(
     let shares_a_disk = request.disks.iter().any(|one| row.disks.contains(&one.disk));
     let is_free = match at_its_address(shared, row).await {
         Answer::Process(peer) if peer.identity.incarnation != own && !shares_a_disk => {
-            let why = format!("chunkserver {server} is running at {} with different disks", row.address);
+            let why =
+                format!("chunkserver {server} is running at {} with different disks", row.address);
             return Ok(Some(gate::keep_disks(&why)));
         }
         Answer::Process(peer) if peer.identity.incarnation != own => {

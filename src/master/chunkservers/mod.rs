@@ -64,7 +64,10 @@ pub(crate) async fn register(
     check_registration(&request)?;
     let founded = mooseng_namespace::cluster(&shared.raft.view()).map_err(shared.stops())?;
     if founded.is_none() {
-        return Err(Refusal::new(RefusalCode::Busy, "the cluster is still initialising: try again"));
+        return Err(Refusal::new(
+            RefusalCode::Busy,
+            "the cluster is still initialising: try again",
+        ));
     }
     let rows = rows(shared).map_err(shared.stops())?;
     let known = rows.iter().find(|r| r.uuid == request.uuid || r.id == request.server).cloned();
@@ -252,7 +255,10 @@ fn contradiction(row: &pb::ServerRow, request: &pb::RegisterRequest) -> Option<S
         ));
     }
     if request.server != 0 && row.id != request.server {
-        return Some(format!("this chunkserver is registered with id {}, not {}", row.id, request.server));
+        return Some(format!(
+            "this chunkserver is registered with id {}, not {}",
+            row.id, request.server
+        ));
     }
     None
 }
@@ -461,10 +467,9 @@ pub(crate) async fn set_state(
     let command = pb::ServerStateCmd { server: server.get(), state: state as i32 };
     let (_, _, outcome) =
         shared.propose(pb::proposal::Kind::ServerState(command)).await.map_err(refusal)?;
-    Errno::check(outcome.errno)
-        .map_err(|errno| Refusal::new(RefusalCode::BadRequest, format!(
-            "chunkserver {server}: {errno}"
-        )))
+    Errno::check(outcome.errno).map_err(|errno| {
+        Refusal::new(RefusalCode::BadRequest, format!("chunkserver {server}: {errno}"))
+    })
 }
 
 /// Waits until every chunkserver that is alive has the present roster and ticket keys, at most for

@@ -332,7 +332,10 @@ pub(crate) async fn report(
         && !shared.leader_state().reports.take_turn(server, shared.limits.server_suspect)
     {
         mark!("report waits for its turn");
-        return Err(Refusal::new(RefusalCode::Busy, "the leader is busy with reports from other chunkservers"));
+        return Err(Refusal::new(
+            RefusalCode::Busy,
+            "the leader is busy with reports from other chunkservers",
+        ));
     }
     let view = shared.raft.view();
     let bad = shared.leader_state().bad.chunks();

@@ -210,9 +210,10 @@ async fn found_cluster(shared: &Shared) -> Result<(), Refusal> {
     for kind in (!known).then_some(init).into_iter().chain([register]) {
         let (_, _, outcome) = shared.propose(kind).await.map_err(refusal)?;
         Errno::check(outcome.errno).map_err(|errno| {
-            Refusal::new(RefusalCode::Internal, format!(
-                "failed to initialise the cluster: {errno}"
-            ))
+            Refusal::new(
+                RefusalCode::Internal,
+                format!("failed to initialise the cluster: {errno}"),
+            )
         })?;
     }
     Ok(())

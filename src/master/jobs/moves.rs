@@ -106,10 +106,9 @@ impl MoverLink {
             Some("all chunkservers run an older version")
         } else {
             // Such a mount gives up a read that meets more than 16 chunks that have gone.
-            self.may_have_old_mount()?
-                .then_some(
-                    "a client runs an older version, or has not connected to this leader yet"
-                )
+            self.may_have_old_mount()?.then_some(
+                "a client runs an older version, or has not connected to this leader yet",
+            )
         })
     }
 

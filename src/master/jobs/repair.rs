@@ -510,9 +510,8 @@ pub(super) async fn ask_to_build(
     slice_bytes: u64,
 ) -> Result<Result<pb::RebuildReply, CallError>, String> {
     let target = ServerId(replica.server);
-    let address_of = |server| address(shared, server).ok_or(
-        "one of the chunk's chunkservers is not active"
-    );
+    let address_of =
+        |server| address(shared, server).ok_or("one of the chunk's chunkservers is not active");
     let mut from = Vec::with_capacity(sources.len());
     for source in sources {
         let address = address_of(ServerId(source.server))?;

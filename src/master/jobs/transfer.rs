@@ -146,7 +146,9 @@ pub(super) async fn build(
         let began = seam::now();
         let reply = match repair::ask_to_build(shared, claim, work, replica, slice).await? {
             Ok(reply) if reply.length >= length => return Ok(()),
-            Ok(reply) if !reply.corrupt.is_empty() => return Err("a source replica is damaged".to_owned()),
+            Ok(reply) if !reply.corrupt.is_empty() => {
+                return Err("a source replica is damaged".to_owned());
+            }
             Ok(reply) => reply,
             Err(CallError::Refused(refusal)) if refusal.code != RefusalCode::Busy => {
                 // The next attempt must not come back to a disk that is full or has failed.

@@ -42,7 +42,10 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
         shared.propose(pb::proposal::Kind::Batch(batch)).await.map_err(refusal)?;
     shared.latencies.batches.ended(began);
     let Some(pb::outcome::Kind::Batch(mut reply)) = outcome.kind else {
-        return Err(Refusal::new(RefusalCode::Internal, "a batch returned an unexpected result type"));
+        return Err(Refusal::new(
+            RefusalCode::Internal,
+            "a batch returned an unexpected result type",
+        ));
     };
     if reply.index == 0 {
         reply.term = term.get();

@@ -57,7 +57,10 @@ pub(crate) fn depart(
         return Err(Refusal::new(RefusalCode::NotLeader, ""));
     }
     if shared.leader_state().term != shared.raft.term() {
-        return Err(Refusal::new(RefusalCode::Busy, "the leader has not heard from its clients yet"));
+        return Err(Refusal::new(
+            RefusalCode::Busy,
+            "the leader has not heard from its clients yet",
+        ));
     }
 
     // A dead mount has nothing left to store.

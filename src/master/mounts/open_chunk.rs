@@ -85,7 +85,8 @@ pub(crate) async fn open_chunk(
             let (patience, lacks_servers) = patience(shared, &layout, no_room)?;
             let outcome = match lacks_servers && data > 1 && no_room.usable > parity as usize {
                 true => "falls back to replication for now, unless it is older \
-                         than 0.6.0".to_owned(),
+                         than 0.6.0"
+                    .to_owned(),
                 false => format!("waits for up to {patience:?}, then gets ENOSPC"),
             };
             warn(&format!(

@@ -86,11 +86,7 @@ impl<'a> OwnSession<'a> {
     pub(crate) fn go_on(&self) -> Result<(), Refusal> {
         sessions::renew(self.shared, self.id);
         let is_same = self.shared.raft.term() == self.term;
-        if is_same {
-            Ok(())
-        } else {
-            Err(Refusal::new(RefusalCode::Busy, "the leader changed"))
-        }
+        if is_same { Ok(()) } else { Err(Refusal::new(RefusalCode::Busy, "the leader changed")) }
     }
 
     /// Carries out operations in their order; the first few in one command. Afterwards every mount
@@ -142,9 +138,11 @@ impl<'a> OwnSession<'a> {
             shared.propose(proposal::Kind::Batch(batch)).await.map_err(refusal)?;
         let Some(outcome::Kind::Batch(mut reply @ pb::BatchReply { errno: 0, .. })) = outcome.kind
         else {
-            return Err(
-                Refusal::new(RefusalCode::Busy, "the leader's internal session was closed").into()
-            );
+            return Err(Refusal::new(
+                RefusalCode::Busy,
+                "the leader's internal session was closed",
+            )
+            .into());
         };
         self.last_seq = reply.last_seq;
         settle::finish(shared, (self.id, false), index, &mut reply).await?;

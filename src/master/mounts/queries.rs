@@ -23,7 +23,10 @@ pub(crate) async fn query(shared: &Shared, peer: &Peer, request: pb::QueryReques
     if request.queries.len() > QUERIES_MAX {
         return Err(Refusal::new(
             RefusalCode::BadRequest,
-            format!("the request has {} queries, but the limit is {QUERIES_MAX}", request.queries.len()),
+            format!(
+                "the request has {} queries, but the limit is {QUERIES_MAX}",
+                request.queries.len()
+            ),
         ));
     }
     shared.raft.queried();

@@ -67,7 +67,9 @@ impl Reading {
                 let asked = asked.clone();
                 let view = view.clone();
                 let read = shared.raft.read_aside(move || read(&asked, &view, bytes_max)).await;
-                read.ok_or_else(|| Refusal::new(RefusalCode::ShuttingDown, "this master is shutting down"))?
+                read.ok_or_else(|| {
+                    Refusal::new(RefusalCode::ShuttingDown, "this master is shutting down")
+                })?
             }
         };
         if is_overtaken {

@@ -105,8 +105,10 @@ pub(crate) async fn recall(
 ) -> Result<Outgoing, Refusal> {
     must_lead(shared)?;
     if request.inodes.len() > INODES_MAX {
-        let text =
-            format!("the request recalls {} inodes, but the limit is {INODES_MAX}", request.inodes.len());
+        let text = format!(
+            "the request recalls {} inodes, but the limit is {INODES_MAX}",
+            request.inodes.len()
+        );
         return Err(Refusal::new(RefusalCode::BadRequest, text));
     }
     request.inodes.retain(|inode| pass.sees(shared, *inode) == Ok(true));

@@ -160,8 +160,8 @@ async fn vet(
             here.into_iter().filter(|other| other.node != raft.node()).collect();
         let answers = survey::survey(pool, &others, deadline).await;
         let longer = answers.iter().find(|(_, answer)| answer.last_index > last);
-        let ahead =
-            longer.map(|(node, answer)| format!(" ({node} has entries up to {})", answer.last_index));
+        let ahead = longer
+            .map(|(node, answer)| format!(" ({node} has entries up to {})", answer.last_index));
         let lost = lost.into_iter().collect();
         let ahead = ahead.unwrap_or_default();
         return Err(AloneError::Unconfirmed { lost, last, ahead });

@@ -167,11 +167,17 @@ pub(crate) async fn meet(
             && member.incarnation.0 == request.from_incarnation[..]
     };
     if request.epoch != shared.raft.epoch() || !address::are_bounded(&request.addresses) {
-        return Err(Refusal::new(RefusalCode::WrongNode, "the caller belongs to a different Raft group"));
+        return Err(Refusal::new(
+            RefusalCode::WrongNode,
+            "the caller belongs to a different Raft group",
+        ));
     }
     if !request.addresses.is_empty() {
         let Some(member) = shared.raft.members().into_iter().find(is_caller) else {
-            return Err(Refusal::new(RefusalCode::WrongNode, "the caller is not a member of this Raft group"));
+            return Err(Refusal::new(
+                RefusalCode::WrongNode,
+                "the caller is not a member of this Raft group",
+            ));
         };
         accept(shared, &member, Presence { addresses: request.addresses, nonce: request.nonce })
             .await?;

@@ -203,7 +203,10 @@ pub(crate) fn is_expected(shared: &Shared) -> bool {
 /// Refuses a mount's call during the first attempt. The mount repeats it.
 pub(crate) fn hold(shared: &Shared) -> Result<(), Refusal> {
     if guard!(FULL_LEADER_REFUSES_AT_ONCE, is_trying(shared, 1) && shared.raft.is_leader()) {
-        return Err(Refusal::new(RefusalCode::Busy, "the leader's disk is full, so it is transferring leadership"));
+        return Err(Refusal::new(
+            RefusalCode::Busy,
+            "the leader's disk is full, so it is transferring leadership",
+        ));
     }
     Ok(())
 }

@@ -71,3 +71,18 @@ fn older_rules_refuse_maintenance_and_an_unknown_server_changes_nothing() {
     let mut older = Rig { rules: RULES_0_2, ..Rig::production() };
     assert_eq!(older.ask(maintain(vec![first])).errno, Errno::EINVAL.get());
 }
+
+#[test]
+fn host_names_are_kept_only_for_known_servers_and_under_the_rules_that_have_them() {
+    use mooseng_core::posix::{RULES_0_5, RULES_0_6};
+    for (rules, kept) in [(RULES_0_5, ""), (RULES_0_6, "store1")] {
+        let mut rig = Rig::new(Limits::tiny()).upgraded(rules);
+        let server_hosts = [1, 99].map(|server| (server, "store1".to_owned())).into();
+        let command = pb::MonitorCmd { server_hosts, ..Default::default() };
+        assert_eq!(rig.apply(Kind::Monitor(command)).errno, 0);
+
+        let host = |id| rig.ns.db().get::<Servers>(&ServerId(id)).unwrap().map(|row| row.host);
+        assert_eq!((host(1).as_deref(), host(99)), (Some(kept), None));
+        rig.check();
+    }
+}

@@ -832,6 +832,17 @@ pub struct MonitorCmd {
     /// By chunkserver: its used and free bytes, and in the load the bytes of its disks since its start.
     #[prost(btree_map = "uint64, message", tag = "3")]
     pub servers: ::prost::alloc::collections::BTreeMap<u64, SampleRow>,
+    /// The host names that differ from those in ServerRow and MasterRow.
+    #[prost(btree_map = "uint64, string", tag = "4")]
+    pub server_hosts: ::prost::alloc::collections::BTreeMap<
+        u64,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(btree_map = "uint64, string", tag = "5")]
+    pub master_hosts: ::prost::alloc::collections::BTreeMap<
+        u64,
+        ::prost::alloc::string::String,
+    >,
 }
 /// The leader declares none of these servers dead for so long; 0 ends that.
 #[allow(clippy::all)]
@@ -2459,6 +2470,9 @@ pub struct QuotaStatus {
     /// the mounts and gateways that obey these rates
     #[prost(uint64, tag = "8")]
     pub limited_mounts: u64,
+    /// the path of the request is not the volume itself, but lies inside it
+    #[prost(bool, tag = "9")]
+    pub is_inside: bool,
 }
 /// The limit is that in effect, and 0 stands for none.
 #[allow(clippy::all)]
@@ -5187,6 +5201,9 @@ pub struct ServerRow {
     /// labels that it had, and whose names it has not registered since
     #[prost(string, repeated, tag = "16")]
     pub lost_labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// as a leader has last heard it; may be empty
+    #[prost(string, tag = "17")]
+    pub host: ::prost::alloc::string::String,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5208,6 +5225,9 @@ pub struct MasterRow {
     /// as the master has last named it to a leader
     #[prost(string, tag = "7")]
     pub region: ::prost::alloc::string::String,
+    /// likewise
+    #[prost(string, tag = "8")]
+    pub host: ::prost::alloc::string::String,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7443,6 +7463,22 @@ pub struct StatusReply {
     /// a chunk of the default class has no redundancy by its layout
     #[prost(bool, tag = "41")]
     pub has_single_copies: bool,
+    /// Empty from older masters. A cluster with more than 10,000 chunks leaves out those with full redundancy.
+    #[prost(message, repeated, tag = "42")]
+    pub chunks_by_redundancy: ::prost::alloc::vec::Vec<RedundancyCount>,
+}
+/// The number of chunks with this layout and this many available replicas or shards.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RedundancyCount {
+    #[prost(message, optional, tag = "1")]
+    pub layout: ::core::option::Option<Layout>,
+    #[prost(uint32, tag = "2")]
+    pub available: u32,
+    #[prost(bool, tag = "3")]
+    pub is_readable: bool,
+    #[prost(uint64, tag = "4")]
+    pub chunks: u64,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -42,7 +42,29 @@ pub(super) struct Census {
     /// Bytes in the replicas that readable chunks lack.
     pub lacking_bytes: u64,
     pub by_missing: Vec<u64>,
+    by_redundancy: BTreeMap<Redundancy, u64>,
     pub policies: Findings,
+}
+
+/// The layout of a chunk, and how much of it is available.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Redundancy {
+    data: u32,
+    parity: u32,
+    available: u32,
+    is_readable: bool,
+}
+
+impl Census {
+    pub(super) fn redundancy_counts(&self) -> Vec<pb::RedundancyCount> {
+        let count = |(key, chunks): (&Redundancy, &u64)| pb::RedundancyCount {
+            layout: Some(pb::Layout { data: key.data, parity: key.parity }),
+            available: key.available,
+            is_readable: key.is_readable,
+            chunks: *chunks,
+        };
+        self.by_redundancy.iter().map(count).collect()
+    }
 }
 
 /// What this leader keeps between counts.
@@ -144,6 +166,8 @@ async fn count(
         let is_informed = is_informed && leader.audited.is_some();
         let policies = leader.audited.clone().unwrap_or(census.policies);
         census = Census { chunks, deleting, deleting_bytes, is_informed, policies, ..census };
+        // Only some of the healthy chunks were read.
+        census.by_redundancy.retain(|it, _| it.available < it.data + it.parity);
     }
     if leader.term == term {
         leader.counting.last = Some(census.clone());
@@ -163,17 +187,24 @@ fn visit(
     if state == State::Unreadable && !lost.get(&chunk.id).is_none_or(is_lost) {
         state = State::UnderReplicated;
     }
+    let pb::Layout { data, parity } = chunk.layout.unwrap_or_default();
+    let mut available = data + parity;
     if matches!(state, State::UnderReplicated | State::Unreadable) {
-        let pb::Layout { data, parity } = chunk.layout.unwrap_or_default();
         let good = chunk.replicas.iter().filter(|it| is_good(it, regions.servers, bad)).count();
         let missing = ((data + parity) as usize).saturating_sub(good).max(1);
+        available = available.saturating_sub(missing as u32);
         census.by_missing.resize(census.by_missing.len().max(missing), 0);
         census.by_missing[missing - 1] += 1;
         let due = mooseng_placement::health(chunk, regions.servers, bad).missing;
         census.lacking_bytes +=
             if state == State::Unreadable { 0 } else { shard_len(chunk) * u64::from(due) };
     }
-    census.chunks += u64::from(state != State::Deleting);
+    if state != State::Deleting {
+        let is_readable = state != State::Unreadable;
+        let redundancy = Redundancy { data, parity, available, is_readable };
+        *census.by_redundancy.entry(redundancy).or_default() += 1;
+        census.chunks += 1;
+    }
     match state {
         State::Whole => {}
         State::Deleting => {

@@ -5,6 +5,7 @@ use super::copy_checks::*;
 use super::disk_checks::*;
 use super::master_checks::*;
 use super::mount_checks::{files_rescued, writes_lost};
+use mooseng_core::ids::{NodeId, ServerId};
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::{self, ServerState, ServerStatus, Severity, StatusReply, region_of};
 use mooseng_core::{guard, labels};
@@ -138,7 +139,8 @@ pub(super) fn of_masters(
     let found = |master: &pb::MasterStatus| {
         let node = master.node;
         let (text, remedy) = find(master)?;
-        Some([format!("m{node}"), format!("master m{node} at {} {text}", master.address), remedy])
+        let name = with_host(NodeId(node), &master.host);
+        Some([format!("m{node}"), format!("master {name} at {} {text}", master.address), remedy])
     };
     status.masters.iter().filter_map(found).collect()
 }
@@ -151,9 +153,15 @@ pub(super) fn of_servers(
     let found = |server: &ServerStatus| {
         let id = server.server;
         let (text, remedy) = find(server)?;
-        Some([format!("s{id}"), format!("chunkserver s{id} at {} {text}", server.address), remedy])
+        let name = with_host(ServerId(id), &server.host);
+        Some([format!("s{id}"), format!("chunkserver {name} at {} {text}", server.address), remedy])
     };
     status.servers.iter().filter_map(found).collect()
+}
+
+/// The ID of a server with its host name, if that is known: `s3 (store3)`.
+pub(in crate::admin) fn with_host(id: impl std::fmt::Display, host: &str) -> String {
+    if host.is_empty() { id.to_string() } else { format!("{id} ({host})") }
 }
 
 /// A time for people, from milliseconds.
@@ -222,7 +230,8 @@ fn master_disk_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
         voters().filter(|it| it.answers && !it.disk_full).count() * 2 > voters().count();
     let found = |master: &pb::MasterStatus| {
         let node = master.node;
-        let when = if master.leader || !has_quorum { "" } else { "if it has to become the leader, " };
+        let when =
+            if master.leader || !has_quorum { "" } else { "if it has to become the leader, " };
         let remedy = format!("{when}new files and writes fail with ENOSPC until space is freed");
         [format!("m{node}"), format!("the disk of master m{node} is nearly full"), remedy]
     };
@@ -280,7 +289,10 @@ fn open_to_all(status: &StatusReply, _: &Limits) -> Vec<Found> {
             "upgrade the processes that still connect in plaintext, then run `mooseng ca enforce`",
         )
     } else {
-        ("the cluster has no certificate authority yet and accepts unauthenticated clients", "run `mooseng ca create`")
+        (
+            "the cluster has no certificate authority yet and accepts unauthenticated clients",
+            "run `mooseng ca create`",
+        )
     };
     whole(!status.enforced, text.to_owned(), remedy)
 }
@@ -442,7 +454,10 @@ fn label_misread(status: &StatusReply, _: &Limits) -> Vec<Found> {
         let (fault, right) = if labels::is_misread(&label) {
             ("is probably mistyped", labels::meant(&label))
         } else if *first != label {
-            ("differs from another label only in case, and is treated as a separate label", vec![first.clone()])
+            (
+                "differs from another label only in case, and is treated as a separate label",
+                vec![first.clone()],
+            )
         } else {
             return None;
         };
@@ -469,15 +484,18 @@ fn server_slow(status: &StatusReply, _: &Limits) -> Vec<Found> {
 
 fn server_starting(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_servers(status, |server| {
-        server
-            .starting
-            .then(|| ("is opening its disks".to_owned(), "this can take several minutes".to_owned()))
+        server.starting.then(|| {
+            ("is opening its disks".to_owned(), "this can take several minutes".to_owned())
+        })
     })
 }
 
 fn server_maintained(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_servers(status, |server| {
-        let remedy = format!("to end maintenance early, run `mooseng chunkserver maintain s{} --end`", server.server);
+        let remedy = format!(
+            "to end maintenance early, run `mooseng chunkserver maintain s{} --end`",
+            server.server
+        );
         let text = format!("is in maintenance for another {}", span(server.maintenance_ms));
         (server.maintenance_ms > 0).then_some((text, remedy))
     })
@@ -536,7 +554,11 @@ fn one_replica(status: &StatusReply, _: &Limits) -> Vec<Found> {
 fn class_too_wide(status: &StatusReply, limits: &Limits) -> Vec<Found> {
     let found = |(name, layout): (&str, Option<pb::Layout>)| {
         let (have, needed) = servers_for_files(status, layout);
-        let fate = if have < servers_for_copies(layout) { "are blocked" } else { "fall back to replication" };
+        let fate = if have < servers_for_copies(layout) {
+            "are blocked"
+        } else {
+            "fall back to replication"
+        };
         let text = format!(
             "writes to class {name} {fate}: {needed} chunkservers needed, {have} available"
         );
@@ -565,7 +587,8 @@ fn way_to_room(status: &StatusReply) -> String {
 fn disks_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let (have, needed) = servers_for_any_write(status);
     let text = "the chunkservers have no free space for new files: writes fail \
-                with ENOSPC".to_owned();
+                with ENOSPC"
+        .to_owned();
     whole(
         has_heard_all(status) && have >= needed && status.free_bytes == 0,
         text,
@@ -582,7 +605,11 @@ fn space_low(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let (free, all): (u128, u128) = disks.filter(|disk| !disk.failed).fold((0, 0), sums);
     let percent = (free * 100).checked_div(all).unwrap_or(100);
     let is_low = has_heard_all(status) && status.free_bytes > 0 && percent < LOW_PERCENT;
-    whole(is_low, format!("only {percent}% of the chunkservers' disk space is free"), &way_to_room(status))
+    whole(
+        is_low,
+        format!("only {percent}% of the chunkservers' disk space is free"),
+        &way_to_room(status),
+    )
 }
 
 fn chunks_unreadable(status: &StatusReply, _: &Limits) -> Vec<Found> {
@@ -617,13 +644,17 @@ fn copies_late(status: &StatusReply, limits: &Limits) -> Vec<Found> {
         u128::from(region.behind_ms) > (limits.copy_seal * 4).as_millis()
     };
     let found = |region: &pb::RegionStatus| {
-        let text =
-            format!("the replication lag to region {} is {} s", region.name, region.behind_ms / 1000);
+        let text = format!(
+            "the replication lag to region {} is {} s",
+            region.name,
+            region.behind_ms / 1000
+        );
         [
             region.name.clone(),
             text,
             "check the region's network, rate limit and chunkservers with `mooseng \
-             region list`".to_owned(),
+             region list`"
+                .to_owned(),
         ]
     };
     status.regions.iter().filter(is_late).map(found).collect()
@@ -642,7 +673,8 @@ fn backup_missing(status: &StatusReply, limits: &Limits) -> Vec<Found> {
     whole(
         limits.is_in_chart && status.upkeep.as_ref().is_some_and(lacks),
         "there is no metadata backup, so losing the masters' volumes would lose \
-         all files".to_owned(),
+         all files"
+            .to_owned(),
         "set backup.claim or backup.store in the chart's values, and check that the CronJob runs",
     )
 }
@@ -666,7 +698,8 @@ fn backup_lacks_bytes(status: &StatusReply, _: &Limits) -> Vec<Found> {
     whole(
         status.upkeep.as_ref().is_some_and(|it| it.backup_lacks_bytes && it.keep_ms > 0),
         "data that the newest metadata backup needs was freed early because disks were \
-         nearly full".to_owned(),
+         nearly full"
+            .to_owned(),
         "take a new backup, and add capacity or shorten the retention time with `mooseng \
          backup keep`",
     )
@@ -676,7 +709,8 @@ fn history_gives_way(status: &StatusReply, _: &Limits) -> Vec<Found> {
     whole(
         status.history.as_ref().is_some_and(|history| history.gives_way),
         "disks are nearly full, so the trash and automatic snapshots are being deleted to free \
-         space; `mooseng undo` may have nothing to restore".to_owned(),
+         space; `mooseng undo` may have nothing to restore"
+            .to_owned(),
         "remove files, delete snapshots, or add capacity",
     )
 }

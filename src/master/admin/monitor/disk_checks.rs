@@ -15,7 +15,12 @@ fn of_disks(
         let (text, remedy) = find(server, disk)?;
         let id = server.server;
         let name = if disk.path.is_empty() { disk.id() } else { disk.path.clone() };
-        Some([format!("s{id} {name}"), format!("disk {name} on chunkserver s{id} {text}"), remedy])
+        let owner = super::checks::with_host(format_args!("s{id}"), &server.host);
+        Some([
+            format!("s{id} {name}"),
+            format!("disk {name} on chunkserver {owner} {text}"),
+            remedy,
+        ])
     };
     let alive = status.servers.iter().filter(|server| server.alive);
     alive.flat_map(|it| it.disks.iter().map(move |disk| (it, disk))).filter_map(found).collect()
@@ -44,10 +49,12 @@ pub(super) fn disk_failed(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_disks(status, |server, disk| {
         let why = if disk.fault.is_empty() { String::new() } else { format!(" ({})", disk.fault) };
         let (text, remedy) = match (disk.is_missing, disk.replicas) {
-            (true, _) => {
-                ("is missing", "mount it, and the chunkserver will use it again; if it \
-                                is lost,".to_owned())
-            }
+            (true, _) => (
+                "is missing",
+                "mount it, and the chunkserver will use it again; if it \
+                                is lost,"
+                    .to_owned(),
+            ),
             (false, 0) => ("has failed", "the cluster no longer needs any data on it:".to_owned()),
             (false, _) if disk.fault == pb::HANGS => {
                 let remedy = "its replicas cannot be deleted while it hangs; if it does not \
@@ -75,8 +82,10 @@ fn retirement(server: &ServerStatus, disk: &DiskStatus) -> String {
 
 pub(super) fn disk_ailing(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_disks(status, |server, disk| {
-        let text =
-            format!("is failing ({} errors), and receives new replicas only as a last resort", disk.errors);
+        let text = format!(
+            "is failing ({} errors), and receives new replicas only as a last resort",
+            disk.errors
+        );
         (disk.is_ailing && !disk.failed).then(|| (text, retirement(server, disk)))
     })
 }
@@ -90,8 +99,7 @@ pub(super) fn disk_slow(status: &StatusReply, _: &Limits) -> Vec<Found> {
 
 pub(super) fn disk_out_of_inodes(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_disks(status, |_, disk| {
-        let remedy =
-            "remove unrelated files from its filesystem, or drain it and reformat it with \
+        let remedy = "remove unrelated files from its filesystem, or drain it and reformat it with \
              more inodes";
         (disk.is_out_of_inodes() && !disk.failed)
             .then(|| ("has no inodes left".to_owned(), remedy.to_owned()))
@@ -182,10 +190,9 @@ pub(super) fn label_lost(status: &StatusReply, _: &Limits) -> Vec<Found> {
         };
         let lost = Vec::from_iter(server.lost_labels.iter().filter(is_missed).map(String::as_str));
         let name = pb::label_name(lost.first().filter(|_| server.state() != ServerState::Removed)?);
-        let remedy =
-            format!(
-                "restart it with its labels, or with `{name}=` to remove the label intentionally"
-            );
+        let remedy = format!(
+            "restart it with its labels, or with `{name}=` to remove the label intentionally"
+        );
         Some((format!("restarted without its labels {}", lost.join(",")), remedy))
     })
 }

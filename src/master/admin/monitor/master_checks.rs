@@ -158,6 +158,10 @@ pub(super) fn upgrade_held(status: &StatusReply, _: &Limits) -> Vec<Found> {
     } else {
         "the next upgrade will be put on hold"
     };
-    whole(!holders.is_empty(), text.to_owned(), "to release the hold, run `mooseng upgrade \
-                                                 finalize`")
+    whole(
+        !holders.is_empty(),
+        text.to_owned(),
+        "to release the hold, run `mooseng upgrade \
+                                                 finalize`",
+    )
 }

@@ -16,12 +16,12 @@ use super::access;
 use super::failure::Failure;
 use crate::Shared;
 use crate::node::survey::Outage;
-use mooseng_core::ids::{ServerId, Term};
+use mooseng_core::ids::{NodeId, ServerId, Term};
 use mooseng_core::pb::{self, EventKind, EventRow, Problem, Severity, clip};
 use mooseng_core::posix::Feature;
 use mooseng_core::seam::{self, Mono, Mutex};
-use mooseng_namespace::tables::{Counters, Events, Samples};
-use mooseng_tables::{Read, View};
+use mooseng_namespace::tables::{Counters, Events, Masters, Samples, Servers};
+use mooseng_tables::{Read, TableError, View};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -271,16 +271,40 @@ impl Watcher {
                 load,
             }
         });
-        if shared.raft.has(Feature::Monitor) && (sample.is_some() || !events.is_empty()) {
+        let hosts = changed_hosts(shared, status).map_err(shared.stops())?;
+        let has_news = sample.is_some() || !events.is_empty() || hosts != Default::default();
+        if shared.raft.has(Feature::Monitor) && has_news {
             let is_sampled = sample.is_some() && shared.raft.has(Feature::Rates);
             let servers =
                 status.servers.iter().filter(|_| is_sampled).filter_map(sample_of).collect();
-            let command = pb::proposal::Kind::Monitor(pb::MonitorCmd { events, sample, servers });
+            let command = pb::MonitorCmd { events, sample, servers, ..hosts };
+            let command = pb::proposal::Kind::Monitor(command);
             // If the outcome is unknown, the next check reads from the tables what is open.
             shared.propose(command).await.inspect_err(|_| self.term = Term::default())?;
         }
         Ok(())
     }
+}
+
+/// A command with only the host names that the tables do not have yet.
+fn changed_hosts(shared: &Shared, status: &pb::StatusReply) -> Result<pb::MonitorCmd, TableError> {
+    let mut command = pb::MonitorCmd::default();
+    if !shared.raft.has(Feature::HostNames) || shared.raft.space_is_low() {
+        return Ok(command);
+    }
+
+    let view = shared.raft.view();
+    for server in status.servers.iter().filter(|server| !server.host.is_empty()) {
+        if view.get::<Servers>(&ServerId(server.server))?.is_some_and(|it| it.host != server.host) {
+            command.server_hosts.insert(server.server, server.host.clone());
+        }
+    }
+    for master in status.masters.iter().filter(|master| !master.host.is_empty()) {
+        if view.get::<Masters>(&NodeId(master.node))?.is_some_and(|it| it.host != master.host) {
+            command.master_hosts.insert(master.node, master.host.clone());
+        }
+    }
+    Ok(command)
 }
 
 /// The number of a chunkserver with its space and traffic; `None` if these are not known.

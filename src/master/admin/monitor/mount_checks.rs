@@ -67,7 +67,8 @@ pub(super) fn writes_lost(status: &StatusReply, _: &Limits) -> Vec<Found> {
             let (id, lost) = (mount.session, report.lost_bytes);
             let text = format!("client x{id} on {} lost {lost} bytes of written data", mount.host);
             let remedy = "its log lists the affected files; remounting clears \
-                          this warning".to_owned();
+                          this warning"
+                .to_owned();
             [format!("x{id}"), text, remedy]
         });
     bytes.chain(files_with(status, [UnsavedFate::Lost, UnsavedFate::Undone])).collect()
@@ -76,9 +77,11 @@ pub(super) fn writes_lost(status: &StatusReply, _: &Limits) -> Vec<Found> {
 pub(super) fn files_rescued(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let unnamed = reports(status).filter_map(|(mount, report)| {
         let more = report.unsaved_count.saturating_sub(report.unsaved.len() as u64);
-        let text =
-            format!("the client on {} could not write {more} more files to their original \
-                     location", mount.host);
+        let text = format!(
+            "the client on {} could not write {more} more files to their original \
+                     location",
+            mount.host
+        );
         (more > 0).then(|| [mount.host.clone(), text, "its log lists all of them".to_owned()])
     });
     let mut found = files_with(status, [UnsavedFate::Rescued, UnsavedFate::Waiting]);

@@ -46,6 +46,7 @@ pub(in crate::admin) async fn of_cluster(shared: &Shared) -> Result<pb::StatusRe
     {
         census.policies.lag.of(&region).bytes_per_second = limit;
     }
+    status.chunks_by_redundancy = census.redundancy_counts();
     status.chunks_by_missing = census.by_missing;
     status.history = Some(crate::jobs::history::status(shared, &view).map_err(broken)?);
     status.quotas = quotas::all(shared, &view).map_err(broken)?;
@@ -153,6 +154,7 @@ pub(crate) fn masters(shared: &Shared, view: &View) -> Result<Vec<pb::MasterStat
             voter: member.voter,
             leader: Some(member.node) == leader,
             region: row.region,
+            host: row.host,
             observer: row.observer,
             round_trip_us: raft.round_trip(member.node).map_or(0, |time| time.as_micros() as u64),
             ..Default::default()
@@ -233,7 +235,7 @@ fn servers(shared: &Shared, view: &View, leads: bool) -> Result<Vec<pb::ServerSt
             address: row.address,
             labels: row.labels,
             lost_labels: row.lost_labels,
-            host: beat.map(|beat| beat.host.clone()).unwrap_or_default(),
+            host: beat.map(|it| it.host.clone()).filter(|it| !it.is_empty()).unwrap_or(row.host),
             drain_wait: drain_wait.unwrap_or_default().into(),
             disks,
         }
