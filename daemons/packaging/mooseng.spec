@@ -2,7 +2,7 @@
 %global debug_package %{nil}
 %global __os_install_post %{nil}
 %global _build_id_links none
-%global units mooseng-master.service mooseng-chunkserver.service mooseng-s3.service
+%global units mooseng-master.service mooseng-chunkserver.service mooseng-s3.service mooseng-ui.service
 
 Name: mooseng
 Version: %{release_version}

@@ -7,7 +7,7 @@
 mod gateway;
 
 use crate::nodes::{self, MasterPlan, RunningMaster};
-use crate::ui::Pages;
+use crate::ui::{self, Dashboard};
 use clap::Args;
 use mooseng_admin::{Locator, Masters};
 use mooseng_admission::Admission;
@@ -149,8 +149,8 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), Fail> {
 fn default_data() -> Result<PathBuf, Fail> {
     let given = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|p| p.is_absolute());
     let share = given("XDG_DATA_HOME").or_else(|| Some(given("HOME")?.join(".local/share")));
-    let share = share
-        .ok_or_else(|| Fail::usage("no data directory: use --data DIR, or set HOME"))?;
+    let share =
+        share.ok_or_else(|| Fail::usage("no data directory: use --data DIR, or set HOME"))?;
     Ok(share.join("mooseng/dev"))
 }
 
@@ -262,11 +262,11 @@ async fn serve(
             if args.s3 { Some(gateway::start(&plan, data, &locator).await?) } else { None };
         let variables = gateway.as_ref().map_or(&[][..], |it| &it.variables);
         let (mut mounted, client) = mount_cluster(&plan, mount).await?;
-        let pages = Pages::open(&locator, 0).await?;
-        print_summary(&plan, data, mounted.dir(), &pages.url, variables);
+        let dashboard = Dashboard::open(&locator, &ui::Args::default()).await?;
+        print_summary(&plan, data, mounted.dir(), &dashboard.url, variables);
         let how = if args.command.is_empty() { "Ctrl-C" } else { "exit the command" };
         println!("  to stop       {how}, or kill {}", std::process::id());
-        tokio::spawn(pages.serve());
+        tokio::spawn(dashboard.serve());
         mooseng_process::exposure::warn_if_open(client.trust());
         let outcome =
             serve_mount(args, (open_files, variables), &mut mounted, &mut stop, &mut failed).await;
@@ -565,7 +565,10 @@ mod tests {
             let refused = plan(port).check_ports().unwrap_err();
             let line = refused.to_string();
             assert_eq!(refused.code(), 2, "{line}");
-            assert!(line.starts_with(&format!("--port {port}: the nodes need 8 consecutive ports")), "{line}");
+            assert!(
+                line.starts_with(&format!("--port {port}: the nodes need 8 consecutive ports")),
+                "{line}"
+            );
         }
     }
 

@@ -53,7 +53,8 @@ pub fn joining(
 
 /// The place of a credential file, which need not exist. Symbolic links are followed.
 pub fn place(path: &Path) -> Result<Place, Fail> {
-    let failed = |error| Fail::new(format!("{}: {error}; specify a credential file", path.display()));
+    let failed =
+        |error| Fail::new(format!("{}: {error}; specify a credential file", path.display()));
     Place::at(path).map_err(failed)
 }
 
@@ -101,9 +102,8 @@ pub fn leave(credential: &Credential) -> Result<String, Fail> {
 
 /// This user's directory of credentials.
 pub fn shelf() -> Result<Shelf, Fail> {
-    Shelf::of_user().ok_or_else(|| {
-        Fail::new("this user has no credentials directory: set MOOSENG_CREDENTIALS")
-    })
+    Shelf::of_user()
+        .ok_or_else(|| Fail::new("this user has no credentials directory: set MOOSENG_CREDENTIALS"))
 }
 
 /// The masters in the administrator's credential that was written last.

@@ -16,4 +16,5 @@ pub mod metrics;
 pub mod out;
 pub mod panics;
 pub mod signals;
+pub mod tls;
 pub mod units;

@@ -222,7 +222,7 @@ pub async fn serve_text<F: Future<Output = String>>(
         std::future::pending().await
     };
     tokio::select! {
-        never = http::serve(listener, router(ask)) => never,
+        never = http::serve(listener, None, router(ask)) => never,
         never = answering => never,
     }
 }

@@ -47,6 +47,15 @@ pub fn path(bytes: &[u8]) -> String {
     bytes.utf8_chunks().map(shown).collect()
 }
 
+/// A word of a command that the user can paste into a shell, quoted if necessary.
+pub fn shell_word(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-:,+@=".contains(c);
+    match !word.is_empty() && word.chars().all(is_plain) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
 /// Empties the terminal.
 pub fn clear_screen() {
     write(format_args!("\x1b[H\x1b[2J"));

@@ -49,7 +49,9 @@ pub fn reopen_log_at_hangup(file: Option<&Path>, mut log: Log) -> Result<(), Fai
                 Err(fail) => {
                     // logrotate has moved the file away all the same.
                     _ = logging::start(&log);
-                    tracing::error!("SIGHUP received, but the log settings were not reloaded: {fail}");
+                    tracing::error!(
+                        "SIGHUP received, but the log settings were not reloaded: {fail}"
+                    );
                 }
             }
         }

@@ -154,7 +154,9 @@ pub fn owner(text: &str) -> Result<Owner, Fail> {
     let (uid, gid) = text.split_once(':').unwrap_or((text, text));
     let both = uid.trim().parse().ok().zip(gid.trim().parse().ok());
     let malformed = || {
-        Fail::usage(format!("`{text}` is not a valid UID:GID: specify numeric IDs, such as 1000:1000"))
+        Fail::usage(format!(
+            "`{text}` is not a valid UID:GID: specify numeric IDs, such as 1000:1000"
+        ))
     };
     both.map(|(uid, gid)| Owner { uid, gid }).ok_or_else(malformed)
 }
@@ -170,8 +172,9 @@ pub fn user(text: &str) -> Result<(u32, Option<u32>), Fail> {
         .flatten();
     let found =
         known.map(|it| (it.uid.as_raw(), Some(it.gid.as_raw()))).or(number.map(|uid| (uid, None)));
-    found
-        .ok_or_else(|| Fail::usage(format!("user {text:?} does not exist on this machine: specify a numeric UID")))
+    found.ok_or_else(|| {
+        Fail::usage(format!("user {text:?} does not exist on this machine: specify a numeric UID"))
+    })
 }
 
 /// The id of a group that is given by its name or number.

@@ -91,13 +91,11 @@ fn failure(errno: Errno) -> S3Error {
             "a directory can have at most 64,998 subdirectories until all masters run version \
              0.5.0",
         ),
-        Errno::EOPNOTSUPP => {
-            custom(
-                501,
-                "NotImplemented",
-                "some masters are too old for this operation: upgrade all of them",
-            )
-        }
+        Errno::EOPNOTSUPP => custom(
+            501,
+            "NotImplemented",
+            "some masters are too old for this operation: upgrade all of them",
+        ),
         Errno::EBUSY => custom(
             409,
             "OperationAborted",

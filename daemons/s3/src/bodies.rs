@@ -200,11 +200,12 @@ pub struct Receiver {
 }
 
 fn hasher(algorithm: &str) -> S3Result<Hasher> {
-    Hasher::new(algorithm)
-        .ok_or_else(|| s3_error!(
+    Hasher::new(algorithm).ok_or_else(|| {
+        s3_error!(
             NotImplemented,
             "the gateway does not support the checksum algorithm {algorithm:?}"
-        ))
+        )
+    })
 }
 
 fn too_large() -> s3s::S3Error {
@@ -219,14 +220,9 @@ impl Receiver {
         named: Option<Checksum>,
     ) -> S3Result<Receiver> {
         let decode = |text| {
-            BASE64_STANDARD
-                .decode(text)
-                .ok()
-                .filter(|md5| md5.len() == 16)
-                .ok_or_else(|| s3_error!(
-                    InvalidDigest,
-                    "Content-MD5 must be 16 bytes, base64-encoded"
-                ))
+            BASE64_STANDARD.decode(text).ok().filter(|md5| md5.len() == 16).ok_or_else(|| {
+                s3_error!(InvalidDigest, "Content-MD5 must be 16 bytes, base64-encoded")
+            })
         };
         let md5 = (Hasher::md5(), headers.get("content-md5").map(decode).transpose()?);
         let sha256 =

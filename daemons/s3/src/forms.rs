@@ -162,9 +162,7 @@ impl Fields {
             (BASE64_STANDARD.encode(tag), self.required("signature")?, caller)
         };
         constant_time::verify_slices_are_equal(right.as_bytes(), named.as_bytes()).map_err(
-            |_| {
-                s3_error!(SignatureDoesNotMatch, "the POST policy does not match its signature")
-            },
+            |_| s3_error!(SignatureDoesNotMatch, "the POST policy does not match its signature"),
         )?;
         Ok(caller)
     }
@@ -255,9 +253,8 @@ impl Fields {
 }
 
 fn policy(fields: &Fields) -> S3Result<PostPolicy> {
-    let policy = PostPolicy::from_base64(fields.required("policy")?).map_err(|why| {
-        s3_error!(InvalidPolicyDocument, "cannot parse the POST policy: {why}")
-    })?;
+    let policy = PostPolicy::from_base64(fields.required("policy")?)
+        .map_err(|why| s3_error!(InvalidPolicyDocument, "cannot parse the POST policy: {why}"))?;
     let until = time::OffsetDateTime::from(policy.expiration.clone());
     if until.unix_timestamp_nanos() <= i128::from(mooseng_core::seam::wall_ns()) {
         return Err(denied("Policy expired".to_owned()));

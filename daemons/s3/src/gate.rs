@@ -131,10 +131,8 @@ pub fn needs_signature() -> S3Error {
 
 pub async fn in_time<T>(question: impl Future<Output = T>) -> S3Result<T> {
     let answer = tokio::time::timeout(ADMITTED_WITHIN, question).await;
-    answer.map_err(|_| s3_error!(
-        ServiceUnavailable,
-        "no master is responding: see `mooseng status`"
-    ))
+    answer
+        .map_err(|_| s3_error!(ServiceUnavailable, "no master is responding: see `mooseng status`"))
 }
 
 impl S3Host for Gate {

@@ -38,6 +38,7 @@ use mooseng_objects::Store;
 use mooseng_process::config::{Config, address};
 use mooseng_process::fail::Fail;
 use mooseng_process::signals::{self, Stop};
+use mooseng_process::tls::Tls;
 use mooseng_process::{files, logging, units};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -171,8 +172,7 @@ impl Gateway {
             .chain(["localhost"])
             .map(domain)
             .collect::<Result<_, _>>()?;
-        let tls =
-            args.cert.as_deref().zip(args.key.as_deref()).map(server::Tls::load).transpose()?;
+        let tls = Tls::from_flags(args.cert.as_deref(), args.key.as_deref())?;
         let listen = address::parse(&args.listen, address::S3_PORT)?;
         let metrics =
             mooseng_process::metrics::address(args.metrics.as_deref(), address::S3_METRICS_PORT)?;

@@ -35,12 +35,10 @@ fn age_s(days: Option<i32>, day: Duration) -> S3Result<u64> {
         Some(Ok(days @ 1..)) => {
             Ok((day.saturating_mul(days).saturating_add(day / ROUNDS)).as_secs())
         }
-        Some(_) => {
-            Err(s3_error!(
-                InvalidArgument,
-                "the number of days in a lifecycle rule must be positive"
-            ))
-        }
+        Some(_) => Err(s3_error!(
+            InvalidArgument,
+            "the number of days in a lifecycle rule must be positive"
+        )),
     }
 }
 
@@ -125,11 +123,9 @@ pub async fn put_bucket_lifecycle_configuration(
     request: S3Request<PutBucketLifecycleConfigurationInput>,
 ) -> Reply<PutBucketLifecycleConfigurationOutput> {
     let lifecycle = request.input.lifecycle_configuration.filter(|it| it.rules.len() <= RULES_MAX);
-    let mut lifecycle =
-        lifecycle.ok_or_else(|| s3_error!(
-            MalformedXML,
-            "a lifecycle configuration must have 1 to 1,000 rules"
-        ))?;
+    let mut lifecycle = lifecycle.ok_or_else(|| {
+        s3_error!(MalformedXML, "a lifecycle configuration must have 1 to 1,000 rules")
+    })?;
     let mut ids = BTreeSet::new();
     let mut rules = Vec::new();
     for rule in &mut lifecycle.rules {

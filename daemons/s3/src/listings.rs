@@ -14,10 +14,9 @@ use s3s::{S3Request, S3Result, s3_error};
 pub fn limit(asked: Option<i32>) -> S3Result<usize> {
     let asked = asked.map_or(Ok(PAGE_KEYS_MAX), usize::try_from);
     Ok(asked
-        .map_err(|_| s3_error!(
-            InvalidArgument,
-            "the maximum number of results must not be negative"
-        ))?
+        .map_err(|_| {
+            s3_error!(InvalidArgument, "the maximum number of results must not be negative")
+        })?
         .min(PAGE_KEYS_MAX))
 }
 
@@ -132,9 +131,8 @@ pub async fn list_objects_v2(
         None | Some("") => Some(input.start_after.clone().unwrap_or_default()),
         Some(token) => TOKEN.decode(token).ok().and_then(|key| String::from_utf8(key).ok()),
     };
-    let after = after.ok_or_else(|| {
-        s3_error!(InvalidArgument, "the continuation token is invalid")
-    })?;
+    let after =
+        after.ok_or_else(|| s3_error!(InvalidArgument, "the continuation token is invalid"))?;
     let found = asked.list(&caller, &input.bucket, &after, input.fetch_owner == Some(true)).await?;
     reply(ListObjectsV2Output {
         name: Some(input.bucket),

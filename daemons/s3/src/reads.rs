@@ -118,10 +118,8 @@ impl Selection {
 /// AWS's common runtime learns from the error that an object is empty.
 fn within(range: Range, size: u64) -> S3Result<std::ops::Range<u64>> {
     range.check(size).map_err(|_| {
-        let mut error = s3_error!(
-            InvalidRange,
-            "the range is beyond the end of the object ({size} bytes)"
-        );
+        let mut error =
+            s3_error!(InvalidRange, "the range is beyond the end of the object ({size} bytes)");
         let mut headers = HeaderMap::new();
         set(&mut headers, "content-range", format!("bytes */{size}"));
         error.set_headers(headers);
@@ -151,12 +149,13 @@ pub async fn get_object(
         }
         let inode = object.attr.inode;
         let pieces = object.read(&mut range).await;
-        let pieces =
-            pieces.inspect_err(|error| tracing::warn!(
+        let pieces = pieces.inspect_err(|error| {
+            tracing::warn!(
                 inode,
                 %error,
                 "a download failed partway through"
-            ))?;
+            )
+        })?;
         Ok::<_, Error>(Some((stream::iter(pieces).map(Ok::<_, Error>), (object, range))))
     });
     let body = Some(blob(stream::iter(first).map(Ok).chain(rest.try_flatten())));

@@ -125,9 +125,10 @@ pub fn validate(xml: &[u8], root: Content) -> Result<(), String> {
 
                 let element = match open.last_mut() {
                     Some(parent) => parent.child(name)?,
-                    None => Open::new(name, root.take().ok_or(
-                        "the XML has more than one root element",
-                    )?),
+                    None => Open::new(
+                        name,
+                        root.take().ok_or("the XML has more than one root element")?,
+                    ),
                 };
                 open.push(element);
                 continue;

@@ -7,18 +7,15 @@ use hyper::body::Incoming;
 use hyper::header::{CONNECTION, EXPECT, HeaderValue};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use mooseng_process::fail::Fail;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use mooseng_process::tls::{self, Tls};
 use s3s::{HttpRequest, HttpResponse};
 use std::convert::Infallible;
 use std::io::Write;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -35,43 +32,6 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// At its end the gateway waits so long for the requests under way.
 const PATIENCE: Duration = Duration::from_secs(30);
 const TOO_MANY: &[u8] = b"HTTP/1.1 503 Slow Down\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
-
-/// A certificate with its key, and their files.
-pub struct Tls(TlsAcceptor, [PathBuf; 2]);
-
-impl Tls {
-    pub fn load((cert, key): (&Path, &Path)) -> Result<Tls, Fail> {
-        let wrong = |flag, file: &Path, why: &dyn std::fmt::Display| {
-            Fail::usage(format!(
-                "{flag} {}: {why}; specify a certificate and its TLS private key in PEM format",
-                file.display()
-            ))
-        };
-        let chain: Vec<_> = CertificateDer::pem_file_iter(cert)
-            .and_then(Iterator::collect)
-            .map_err(|why| wrong("--cert", cert, &why))?;
-        chain.first().ok_or_else(|| wrong("--cert", cert, &"the file contains no certificate"))?;
-        let secret = PrivateKeyDer::from_pem_file(key).map_err(|why| wrong("--key", key, &why))?;
-        let builder =
-            rustls::ServerConfig::builder_with_provider(mooseng_wire::tls::PROVIDER.clone());
-        let config = builder
-            .with_safe_default_protocol_versions()
-            .and_then(|it| it.with_no_client_auth().with_single_cert(chain, secret));
-        Ok(Tls(
-            Arc::new(config.map_err(|why| wrong("--cert", cert, &why))?).into(),
-            [cert.into(), key.into()],
-        ))
-    }
-
-    fn reload(&mut self) {
-        match Tls::load((&self.1[0], &self.1[1])) {
-            Ok(new) => *self = new,
-            Err(why) => tracing::warn!(
-                "cannot reload the TLS certificate; keeping the current one: {why}"
-            ),
-        }
-    }
-}
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
@@ -101,13 +61,14 @@ impl Server {
         let stopping = watch::Sender::new(());
         let mut stop = std::pin::pin!(stop);
         let mut is_full = false;
-        let mut hangups = self.tls.as_ref().and_then(|_| signal(SignalKind::hangup()).ok());
+        let mut tls = self.tls.take();
         loop {
-            tokio::select! {
+            let stream = tokio::select! {
                 () = &mut stop => break,
-                Some(()) = async { hangups.as_mut()?.recv().await } => self.tls.iter_mut().for_each(Tls::reload),
-                stream = self.accept(&mut is_full) => self.admit(stream, stopping.subscribe()),
-            }
+                never = tls::reload_at_hangup(tls.as_mut()) => match never {},
+                stream = self.accept(&mut is_full) => stream,
+            };
+            self.admit(stream, tls.as_ref().map(Tls::acceptor), stopping.subscribe());
         }
         drop(self.listener);
         stopping.send_replace(());
@@ -127,17 +88,14 @@ impl Server {
         mooseng_process::http::accept(&self.listener).await
     }
 
-    fn admit(&self, stream: TcpStream, stops: watch::Receiver<()>) {
-        let connection =
-            Connection { front: self.front.clone(), is_secure: self.tls.is_some(), stops };
+    fn admit(&self, stream: TcpStream, tls: Option<TlsAcceptor>, stops: watch::Receiver<()>) {
+        let connection = Connection { front: self.front.clone(), is_secure: tls.is_some(), stops };
         if self.front.counts.connections.fetch_add(1, Relaxed) < CONNECTIONS_MAX as u64 {
-            mooseng_core::seam::spawn(
-                Arc::new(connection).serve(stream, self.tls.as_ref().map(|tls| tls.0.clone())),
-            );
+            mooseng_core::seam::spawn(Arc::new(connection).serve(stream, tls));
             return;
         }
         self.front.counts.refused.fetch_add(1, Relaxed);
-        if self.tls.is_none() {
+        if tls.is_none() {
             let _ = stream.into_std().and_then(|mut stream| stream.write(TOO_MANY));
         }
     }

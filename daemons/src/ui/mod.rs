@@ -1,26 +1,28 @@
-//! `mooseng ui`: pages about the cluster, on loopback. They only read. Every path begins with a
-//! secret, so that other users of the machine get nothing.
+//! `mooseng ui`: a read-only dashboard, either for one user on loopback or as a service behind a
+//! password.
 
+mod access;
+mod api;
+
+use access::Access;
+use api::Api;
 use axum::Router;
-use axum::extract::{Path, Request, State};
-use axum::http::{HeaderValue, StatusCode, header};
-use axum::middleware::{self, Next};
-use axum::response::{IntoResponse, Response};
+use axum::http::{HeaderValue, header};
+use axum::middleware;
+use axum::response::Response;
 use axum::routing::get;
-use mooseng_admin::{Locator, Masters};
+use mooseng_admin::Locator;
+use mooseng_process::config::address;
 use mooseng_process::fail::Fail;
-use mooseng_process::http;
-use serde::Serialize;
-use serde_json::json;
+use mooseng_process::tls::Tls;
+use mooseng_process::{http, logging, out, say, signals};
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
-/// Most events, volumes and files of each kind that the page gets.
-const LISTED_MAX: usize = 500;
-
-/// The pages' own headers. With them a browser runs only the packed script, and sends the secret to
-/// no other site.
+/// With these headers a browser runs only the dashboard's own scripts, and sends the secret to no
+/// other site.
 const HEADERS: [(header::HeaderName, &str); 4] = [
     (
         header::CONTENT_SECURITY_POLICY,
@@ -31,143 +33,142 @@ const HEADERS: [(header::HeaderName, &str); 4] = [
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
 ];
 
-/// The pages before they are served.
-pub(crate) struct Pages {
+const SCRIPTS: [(&str, &str); 8] = [
+    ("/api.js", include_str!("assets/api.js")),
+    ("/chart.js", include_str!("assets/chart.js")),
+    ("/cluster.js", include_str!("assets/cluster.js")),
+    ("/dom.js", include_str!("assets/dom.js")),
+    ("/format.js", include_str!("assets/format.js")),
+    ("/page.js", include_str!("assets/page.js")),
+    ("/table.js", include_str!("assets/table.js")),
+    ("/tenants.js", include_str!("assets/tenants.js")),
+];
+
+/// The flags of `mooseng ui`.
+#[derive(clap::Args, Default)]
+pub(crate) struct Args {
+    /// Port on 127.0.0.1 [default: a free port, or 9430 with --password-file]
+    #[arg(long)]
+    port: Option<u16>,
+    /// Run as a service with a fixed URL, and require the password in this file. If the file is
+    /// missing, it is created with a random password
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// Address to listen on, HOST or HOST:PORT. Any address but loopback needs --cert or
+    /// --allow-http [default: 127.0.0.1:9430]
+    #[arg(long, value_name = "ADDR", requires = "password_file", conflicts_with = "port")]
+    listen: Option<String>,
+    /// Serve HTTPS with this PEM certificate chain; SIGHUP reloads it
+    #[arg(long, value_name = "FILE", requires_all = ["key", "password_file"])]
+    cert: Option<PathBuf>,
+    /// The certificate's private key, in PEM format
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    key: Option<PathBuf>,
+    /// Serve plain HTTP on any address, for example behind a reverse proxy. The password is then
+    /// sent unencrypted
+    #[arg(long, requires = "listen", conflicts_with = "cert")]
+    allow_http: bool,
+}
+
+impl Args {
+    fn address(&self) -> Result<String, Fail> {
+        if let Some(typed) = &self.listen {
+            return address::parse(typed, address::DASHBOARD_PORT);
+        }
+        let default = if self.password_file.is_some() { address::DASHBOARD_PORT } else { 0 };
+        Ok(format!("127.0.0.1:{}", self.port.unwrap_or(default)))
+    }
+}
+
+/// Runs `mooseng ui` until the process is killed.
+pub(crate) async fn run(locator: Locator, json: bool, args: &Args) -> Result<(), Fail> {
+    // A service starts and reports the outage even if no master is up. And a read-only dashboard
+    // must not ask for an administrator's rights while it runs unattended.
+    let is_service = args.password_file.is_some();
+    let locator = Locator { no_wait: locator.no_wait || is_service, ..locator };
+    let dashboard = Dashboard::open(&locator, args).await?;
+    if is_service {
+        let log = mooseng_process::config::Config::load(locator.config.as_deref())?.log;
+        logging::start(&log)?;
+        signals::reopen_log_at_hangup(locator.config.as_deref(), log)?;
+        signals::notify_ready();
+    } else {
+        dashboard.api.try_masters().await?;
+    }
+
+    if json {
+        out::json(&serde_json::json!({ "url": dashboard.url }));
+    } else {
+        say!("{}", dashboard.url);
+    }
+    match dashboard.serve().await {}
+}
+
+/// A dashboard that listens, but does not serve yet.
+pub(crate) struct Dashboard {
     listener: TcpListener,
-    site: Arc<Site>,
-    /// Their address, with the secret.
+    tls: Option<Tls>,
+    access: Access,
+    api: Api,
+    /// Its URL, including the secret if there is one.
     pub url: String,
 }
 
-struct Site {
-    secret: String,
-    masters: Masters,
-    /// For lists that take long, so that they do not hold up the status.
-    for_lists: Masters,
-}
+impl Dashboard {
+    /// Validates the flags, and listens.
+    pub(crate) async fn open(locator: &Locator, args: &Args) -> Result<Dashboard, Fail> {
+        let tls = Tls::from_flags(args.cert.as_deref(), args.key.as_deref())?;
+        let api = Api::connect(locator)?;
 
-impl Pages {
-    /// Listens at this port of loopback; 0 takes a free one.
-    pub(crate) async fn open(locator: &Locator, port: u16) -> Result<Pages, Fail> {
-        let failed = |e| {
-            Fail::new(format!("cannot listen on 127.0.0.1:{port}: {e}; choose another with --port"))
+        let address = args.address()?;
+        let failed = |error| {
+            Fail::new(format!(
+                "cannot listen on {address}: {error}; choose another address with --port or --listen"
+            ))
         };
-        let listener = TcpListener::bind(("127.0.0.1", port)).await.map_err(failed)?;
-        let secret = mooseng_core::seam::rng::random_uuid().to_string();
-        let url = format!("http://{}/{secret}/", listener.local_addr().map_err(failed)?);
-        let site = Site { secret, masters: locator.connect()?, for_lists: locator.connect()? };
-        Ok(Pages { listener, site: Arc::new(site), url })
+        let listener = TcpListener::bind(&address).await.map_err(failed)?;
+        let bound = listener.local_addr().map_err(failed)?;
+        if !bound.ip().to_canonical().is_loopback() && tls.is_none() && !args.allow_http {
+            return Err(Fail::usage(format!(
+                "--listen {address} would send the password over the network unencrypted; \
+                 add --cert and --key, or --allow-http if the network is trusted"
+            )));
+        }
+
+        let access = match &args.password_file {
+            Some(path) => Access::password_file(path)?,
+            None => Access::random_secret(),
+        };
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let url = format!("{scheme}://{bound}{}/", access.prefix());
+        Ok(Dashboard { listener, tls, access, api, url })
     }
 
-    /// Fails unless a master answers with this user's credential.
-    pub(crate) async fn try_masters(&self) -> Result<(), Fail> {
-        self.site.masters.list_events().await.map(drop)
-    }
-
-    /// Serves the pages until the future is dropped.
+    /// Serves until the future is dropped.
     pub(crate) async fn serve(self) -> Infallible {
         let asset = |kind: &'static str, text: &'static str| {
             get(async move || ([(header::CONTENT_TYPE, kind)], text))
         };
-        let router = Router::new()
-            .route("/{secret}/", asset("text/html; charset=utf-8", include_str!("index.html")))
-            .route("/{secret}/page.css", asset("text/css", include_str!("page.css")))
-            .route("/{secret}/page.js", asset("text/javascript", include_str!("page.js")))
-            .route("/{secret}/state", get(state))
-            .route("/{secret}/samples", get(samples))
-            .route("/{secret}/samples/{server}", get(server_samples))
-            .route("/{secret}/volumes", get(volumes))
-            .route("/{secret}/at-risk", get(at_risk))
-            .layer(middleware::from_fn_with_state(self.site.clone(), guard))
-            .with_state(self.site);
-        http::serve(self.listener, router).await
-    }
-}
-
-/// Refuses other names of the host, by which a foreign page could reach this server, and paths
-/// without the secret.
-async fn guard(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
-    let host =
-        request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    // A tunnel may use another port.
-    let name = host
-        .rsplit_once(':')
-        .filter(|(_, port)| port.parse::<u16>().is_ok())
-        .map_or(host, |(name, _)| name);
-    if !["127.0.0.1", "localhost", "[::1]"].contains(&name) {
-        return (StatusCode::MISDIRECTED_REQUEST, "these pages are served only as localhost\n")
-            .into_response();
-    }
-    let given = request.uri().path().split('/').nth(1).unwrap_or_default();
-    // The time of the comparison does not depend on where the texts differ.
-    let differences =
-        given.bytes().zip(site.secret.bytes()).fold(0, |all, (one, other)| all | (one ^ other));
-    if differences != 0 || given.len() != site.secret.len() {
-        return (StatusCode::FORBIDDEN, "use the whole address that `mooseng ui` has printed\n")
-            .into_response();
-    }
-    let mut response = next.run(request).await;
-    response
-        .headers_mut()
-        .extend(HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
-    response
-}
-
-fn answer(found: Result<impl Serialize, Fail>) -> Response {
-    match found
-        .map(|value| serde_json::to_string(&value).expect("results hold only text and numbers"))
-    {
-        Ok(text) => ([(header::CONTENT_TYPE, "application/json")], text).into_response(),
-        Err(fail) => (StatusCode::BAD_GATEWAY, fail.to_string()).into_response(),
-    }
-}
-
-async fn state(State(site): State<Arc<Site>>) -> Response {
-    let found = async {
-        let status = site.masters.status().await?;
-        let events = site.masters.list_events().await?;
-        let events = &events[events.len().saturating_sub(LISTED_MAX)..];
-        Ok(json!({
-            "status": status,
-            "mounts": status.mounts,
-            "busiest": status.busiest,
-            "regions": status.regions(),
-            "events": events,
-        }))
-    };
-    answer(found.await)
-}
-
-async fn samples(State(site): State<Arc<Site>>) -> Response {
-    answer(site.for_lists.list_samples(None).await)
-}
-
-async fn server_samples(
-    State(site): State<Arc<Site>>,
-    Path((_, server)): Path<(String, u64)>,
-) -> Response {
-    answer(site.for_lists.list_samples(Some(server)).await)
-}
-
-async fn volumes(State(site): State<Arc<Site>>) -> Response {
-    let found = async {
-        let volumes = site.for_lists.list_volumes().await?;
-        let exports = site.for_lists.list_exports().await?;
-        let classes = site.for_lists.list_classes().await?;
-        let some = site.for_lists.first_volumes(LISTED_MAX).await?;
-        Ok(
-            json!({ "count": volumes.len(), "volumes": some, "exports": exports, "classes": classes }),
-        )
-    };
-    answer(found.await)
-}
-
-async fn at_risk(State(site): State<Arc<Site>>) -> Response {
-    answer(site.for_lists.at_risk(&[]).await.map(|mut files| {
-        for paths in [&mut files.unreadable, &mut files.no_redundancy] {
-            files.complete &= paths.len() <= LISTED_MAX;
-            paths.truncate(LISTED_MAX);
+        let mut pages = self
+            .api
+            .router()
+            .route("/page.css", asset("text/css", include_str!("assets/page.css")));
+        for (path, script) in SCRIPTS {
+            pages = pages.route(path, asset("text/javascript; charset=utf-8", script));
         }
-        files
-    }))
+
+        let prefix = self.access.prefix();
+        let index = asset("text/html; charset=utf-8", include_str!("assets/index.html"));
+        let router = if prefix.is_empty() { pages } else { Router::new().nest(&prefix, pages) }
+            .route(&format!("{prefix}/"), index)
+            .layer(middleware::from_fn_with_state(Arc::new(self.access), access::guard))
+            .layer(middleware::map_response(add_headers));
+        http::serve(self.listener, self.tls, router).await
+    }
+}
+
+async fn add_headers(mut response: Response) -> Response {
+    let headers = HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value)));
+    response.headers_mut().extend(headers);
+    response
 }

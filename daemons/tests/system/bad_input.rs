@@ -344,7 +344,8 @@ fn the_port_of_another_service_is_named() {
     let cluster = Cluster::start("ports", Options::new(1, 1));
     let server = cluster.chunkserver_address(0);
     let line = one_line("mooseng", &["--grpc", &server, "status"], 1);
-    let said = format!("{server} is a chunkserver's port, not a master's: masters listen on port 9420 ");
+    let said =
+        format!("{server} is a chunkserver's port, not a master's: masters listen on port 9420 ");
     assert!(line.contains(&said), "{line}");
     let line = one_line("mooseng", &["--masters", &server, "status"], 1);
     assert!(line.contains(&said), "{line}");
@@ -410,7 +411,8 @@ fn a_mount_without_rights_names_the_remedy() {
     let mut command = common::unprivileged(&temp, "mooseng-mount");
     command.args(["127.0.0.1:1", &text(&dir)]).env("PATH", NO_HELPER);
     let line = common::refused("mooseng-mount", &mut command, 1);
-    let said = line.contains("cannot use /dev/fuse") || line.contains("requires root, or fusermount3");
+    let said =
+        line.contains("cannot use /dev/fuse") || line.contains("requires root, or fusermount3");
     assert!(said, "{line}");
 }
 

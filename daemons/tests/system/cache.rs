@@ -51,7 +51,9 @@ fn a_warm_cache_serves_the_next_mount_and_damage_to_it_is_harmless() {
     let mount = cluster.mount_with("full", &["-o", &option, &cluster.masters_flag()]);
     image.fill();
     let warm = cluster.command("mooseng").arg("warm").arg(mount.path("set")).output().unwrap();
-    assert!(!warm.status.success() && text(&warm.stderr).contains("free up space on the cache disk"));
+    assert!(
+        !warm.status.success() && text(&warm.stderr).contains("free up space on the cache disk")
+    );
     mount.unmount();
 }
 

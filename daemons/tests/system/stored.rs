@@ -126,7 +126,8 @@ fn a_group_of_version_0_4_0_is_upgraded_master_by_master() {
         has_files_of_0_4_0(&all);
         fs::write(all.path("early"), [b'e'; 20_000]).unwrap();
         fs::File::open(all.path("early")).unwrap().sync_all().unwrap();
-        let has_raised = |master: &Daemon| master.log().contains("all masters support feature level");
+        let has_raised =
+            |master: &Daemon| master.log().contains("all masters support feature level");
         assert!(!masters.iter().any(has_raised), "the last master may still run 0.4.0");
 
         masters.push(start(last));
@@ -160,7 +161,11 @@ fn data_of_version_0_5_0_opens_whole() {
         ask_gateway(&temp, &format!("{KEY_READS_OBJECT}\n{BUCKET_HAS_SETTINGS}"));
 
         admin(&temp, "--credential reader.credential status");
-        assert_refused(&temp, "--credential reader.credential volume create /new", "credential is read-only");
+        assert_refused(
+            &temp,
+            "--credential reader.credential volume create /new",
+            "credential is read-only",
+        );
         assert_eq!(count(&admin(&temp, "check")["violations"], |_| true), 0);
     });
 }

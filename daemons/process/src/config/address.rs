@@ -21,6 +21,8 @@ pub const MOUNT_METRICS_PORT: u16 = 9425;
 pub const S3_PORT: u16 = 9426;
 /// Default port of its metrics.
 pub const S3_METRICS_PORT: u16 = 9427;
+/// Default port of the dashboard as a service.
+pub const DASHBOARD_PORT: u16 = 9430;
 
 /// Longest name in the domain name system, bytes.
 const HOST_BYTES_MAX: usize = 253;

@@ -138,9 +138,7 @@ impl LimitsConfig {
             ))
         })?;
         for (name, set, used) in self.overruled(limits) {
-            let line = format!(
-                "[limits] {name} = {set} is out of range: using {used} instead"
-            );
+            let line = format!("[limits] {name} = {set} is out of range: using {used} instead");
             if tracing::dispatcher::has_been_set() {
                 tracing::warn!("{line}");
             } else {
@@ -206,6 +204,6 @@ mod tests {
         assert_eq!(config.overruled(&limits), moved);
         let zero = LimitsConfig { operation_deadline_ms: Some(0), ..LimitsConfig::default() };
         let line = zero.limits().unwrap_err().to_string();
-        assert!(line.contains("operation_deadline_ms is not 0"), "{line}");
+        assert!(line.contains("operation_deadline_ms must not be 0"), "{line}");
     }
 }

@@ -194,10 +194,7 @@ mod tests {
         {
             let said = parse("m.toml", &format!("[cluster]\n{line}\n")).unwrap_err().to_string();
             assert!(said.starts_with("m.toml:2: "), "{said}");
-            assert!(
-                said.ends_with("in straight quotes: masters = \"10.0.0.1:9420\""),
-                "{said}"
-            );
+            assert!(said.ends_with("in straight quotes: masters = \"10.0.0.1:9420\""), "{said}");
         }
         let said = parse("m.toml", "[cluster\n").unwrap_err().to_string();
         assert!(!said.contains("quotes"), "{said}");

@@ -204,7 +204,9 @@ fn a_running_cluster_gets_its_identity_and_programs_notice_nothing() {
     let writer = cluster.mount("writer");
     let reader = cluster.mount("reader");
     let stop = AtomicBool::new(false);
-    assert!(cluster.masters[0].as_ref().unwrap().log().contains("has no certificate authority yet"));
+    assert!(
+        cluster.masters[0].as_ref().unwrap().log().contains("has no certificate authority yet")
+    );
     let in_clear = || count(&cluster.status()["in_clear"], |_| true);
     assert_eq!(in_clear(), 7);
     std::thread::scope(|scope| {

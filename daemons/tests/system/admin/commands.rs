@@ -62,7 +62,11 @@ fn classes_and_volumes_are_removed_only_when_they_are_unused() {
     cluster.admin("class set /file three");
     let said = ok("mooseng", &["class", "get", &path]);
     assert!(said.contains("three 1+2") && said.contains("97.7 KiB is stored as 1+1"), "{said}");
-    assert!(cluster.refusal("class remove three").contains("in use by files or directories (1 in total"));
+    assert!(
+        cluster
+            .refusal("class remove three")
+            .contains("in use by files or directories (1 in total")
+    );
     assert!(cluster.refusal("class remove default").contains("cannot be removed"));
     cluster.admin("class set /file default");
     cluster.admin("class remove three");

@@ -291,7 +291,9 @@ fn a_sender_goes_on_after_a_full_store_and_a_kill_and_health_knows_the_age() {
     slow.wait().unwrap();
     shell.ok("mooseng send $C small --key key --alert-after 1ms; mooseng receive small --key key back; cmp m/file back/file");
     until("the copy is old", 60, || {
-        text(&cluster.tool("health").stdout).contains("the off-site backup of volume / in").then_some(())
+        text(&cluster.tool("health").stdout)
+            .contains("the off-site backup of volume / in")
+            .then_some(())
     });
     shell.fails("mooseng --credential $C snapshot create / mine", &[]);
     shell.fails(

@@ -38,7 +38,8 @@ fn is_named(cluster: &Cluster, dashboard: &Dashboard, check: &str) {
         // Without a leader no event can be committed.
         let is_event = || check == "no_leader" || has(&cluster.admin("events"));
         let is_shown = || {
-            has(&cluster.status()["problems"]) && has(&dashboard.json("state")["status"]["problems"])
+            has(&cluster.status()["problems"])
+                && has(&dashboard.json("state")["status"]["problems"])
         };
         (has(&said["problems"]) && is_event() && is_shown()).then_some(metrics)
     });

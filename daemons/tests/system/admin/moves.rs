@@ -39,7 +39,9 @@ fn a_file_without_a_name_is_linked_and_converted_while_it_is_open() {
             .contains("1.0 MiB waiting for conversion")
     );
     until("status names the pause", 20, || {
-        text(&cluster.tool("status").stdout).contains("converted; data movement is paused").then_some(())
+        text(&cluster.tool("status").stdout)
+            .contains("converted; data movement is paused")
+            .then_some(())
     });
     for (speed, mib) in [("default", 32), ("100M", 100)] {
         cluster.admin(&format!("move limit {speed}"));

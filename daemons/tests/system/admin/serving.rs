@@ -1,6 +1,6 @@
-//! What the daemons serve and say: metrics, pages, logs after SIGHUP, and their readiness.
+//! What the daemons serve and say: metrics, logs after SIGHUP, and their readiness.
 
-use super::{Pages, get, scrape};
+use super::scrape;
 use crate::common::cluster::{Cluster, Options};
 use crate::common::{Daemon, free_ports, need_fuse, noise, text, turn, until};
 use crate::programs::is_installed;
@@ -54,27 +54,6 @@ fn a_cluster_serves_each_metric_that_alerts_and_dashboard_use() {
 }
 
 #[test]
-fn the_pages_want_their_secret_and_their_host() {
-    let _turn = turn();
-    let cluster = Cluster::start("pages", Options::new(1, 2).limit("check_period_ms", 200));
-    let pages = Pages::start(&cluster);
-    let code = |host: &str, path: &str| get(&pages.address, host, path).unwrap().0;
-    assert_eq!(
-        [pages.address.as_str(), "localhost:8080", "[::1]"].map(|host| code(host, &pages.path)),
-        [200; 3]
-    );
-    assert_eq!(
-        ["example.test", "localhost.example.test:80", ""].map(|host| code(host, &pages.path)),
-        [421; 3]
-    );
-    let wrong = format!("/{}/state", "0".repeat(32));
-    assert_eq!(["/", "/state", "//state", &wrong].map(|path| code("localhost", path)), [403; 4]);
-    cluster.admin("volume create /<b>\"");
-    assert_eq!(pages.json("volumes")["volumes"][0]["path"], "/<b>\"");
-    until("the leader has committed a sample", 30, || pages.json("samples")[0]["time"].as_u64());
-}
-
-#[test]
 fn daemons_say_when_they_serve_and_reopen_their_logs_at_sighup() {
     let _turn = turn();
     need_fuse();
@@ -101,7 +80,7 @@ fn daemons_say_when_they_serve_and_reopen_their_logs_at_sighup() {
         fs::rename(&log, dir.join("rotated")).unwrap();
         daemon.signal(Signal::HUP);
         until("the log is reopened", 20, || {
-            fs::read_to_string(&log).ok()?.contains("is reopened").then_some(())
+            fs::read_to_string(&log).ok()?.contains("reopened the log").then_some(())
         });
     }
     fs::write(mount.path("file"), noise(1, 100_000)).unwrap();

@@ -6,6 +6,7 @@ use crate::common::cluster::{Cluster, Options};
 use crate::common::{
     Daemon, json, ok, one_line, program, refused, text, turn, unprivileged, until,
 };
+use crate::programs::is_installed;
 use serde_json::{Value, json};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

@@ -152,7 +152,9 @@ fn diff_names_each_change_and_undo_takes_it_back() {
         run("rm t/same; mooseng undo t --to now"),
         "t: 1 entry (48.8 KiB) was restored from snapshot s\n"
     );
-    assert!(run("mooseng undo t --to 'yesterday 14:00'").contains("none taken at or before that time"));
+    assert!(
+        run("mooseng undo t --to 'yesterday 14:00'").contains("none taken at or before that time")
+    );
     // Equal files that have been linked or parted since are not as they were.
     assert_eq!(run("cp -a t/same t/twin; cp -a t/same kept/twin; touch -r t kept"), "");
     cluster.admin("snapshot create / twins");

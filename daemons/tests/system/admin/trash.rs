@@ -80,7 +80,10 @@ fn undo_leaves_out_the_journals_and_locks_that_programs_have_removed() {
         ["rm app/notes; $M undo app", "rm -rf app; $M undo app", "cd app; rm -rf ../app; $M undo ."]
     {
         let line = run(removal);
-        assert!(line.contains("use --all to include temporary files") && line.ends_with(" skipped)\n"), "{removal}: {line}");
+        assert!(
+            line.contains("use --all to include temporary files") && line.ends_with(" skipped)\n"),
+            "{removal}: {line}"
+        );
         assert_eq!(
             run(&format!(
                 "cd app; git status -s -uno; {commit}; sqlite3 db 'select a from t; update t set a = 2; update t set a = 1'"

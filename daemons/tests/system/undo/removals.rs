@@ -45,7 +45,10 @@ fn a_program_that_removes_its_tree_gets_no_old_journal_back() {
         "c.commit(); os.unlink('d/db'); os.rmdir('d/tmp'); os.rmdir('d')",
     ] {
         python(&format!("{begin}; {rest}"));
-        assert_says(&desk.run("mooseng undo d"), &["d/db-journal: skipped", "use --all to include"]);
+        assert_says(
+            &desk.run("mooseng undo d"),
+            &["d/db-journal: skipped", "use --all to include"],
+        );
         assert_eq!(python(count), "1\n[]\n", "{rest}");
     }
     let watched = "mkdir -p r/.git; touch r/Cargo.lock r/.git/index.lock; ls r/.git; rm r/.git/index.lock; rm -r r";
@@ -92,10 +95,7 @@ fn a_slow_removal_comes_back_whole_and_older_ones_are_named() {
         set_clock(offset);
         desk.run(&format!("rm {name}; sync ."));
     }
-    assert_says(
-        &desk.run("mooseng undo d"),
-        &["d/old: skipped: deleted earlier", "d: 4 entries"],
-    );
+    assert_says(&desk.run("mooseng undo d"), &["d/old: skipped: deleted earlier", "d: 4 entries"]);
     let said = desk.fails(ROOT, "mooseng undo kept");
     let since = said.split('\'').nth(1).expect(&said);
     assert_says(&desk.run(&format!("mooseng undo kept --since '{since}'")), &["kept: 1 entry"]);
@@ -108,10 +108,7 @@ fn undo_names_what_it_leaves_out() {
     desk.run_as(BOB, "touch d/bobs; rm d/bobs");
     desk.run_as(ANN, "echo old > d/taken; touch d/own; rm d/taken d/own; echo newer > d/taken");
     let said = desk.run_as(ANN, "mooseng undo d");
-    assert_says(
-        &said,
-        &["d/bobs: skipped", "d/closed: skipped", "d/taken: skipped", "d: 1 entry"],
-    );
+    assert_says(&said, &["d/bobs: skipped", "d/closed: skipped", "d/taken: skipped", "d: 1 entry"]);
     let version = said.split("undo ").nth(1).and_then(|rest| rest.lines().next()).unwrap();
     assert_eq!(
         desk.run_as(ANN, &format!("mooseng undo {version} > /dev/null; cat d/taken")),

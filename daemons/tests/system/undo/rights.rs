@@ -55,7 +55,8 @@ fn a_file_that_gets_wider_permissions_back_is_named() {
     desk.snapshot("s");
     desk.run("chmod 600 d/key; echo 2 > d/notes");
     for flags in ["--dry-run", ""] {
-        let said = desk.run(&format!("mooseng undo d --to s {flags} | grep -e accessible -e tightened"));
+        let said =
+            desk.run(&format!("mooseng undo d --to s {flags} | grep -e accessible -e tightened"));
         assert_eq!(said, "d/key: accessible to more users than before\n");
     }
     let said = desk.run("echo 2 > new; chmod 600 new; mv new d/saved; mooseng undo d/saved");

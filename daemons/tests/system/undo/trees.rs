@@ -75,8 +75,14 @@ fn a_name_that_the_user_may_not_read_or_replace_stops_no_other() {
         &desk.fails(ANN, "mooseng diff t s"),
         &["t/a: Permission denied", "M t/team/f\nM t/z\n"],
     );
-    assert_says(&desk.fails(ANN, "mooseng clone t c"), &["c is complete except for 1 of its entries"]);
-    assert_says(&desk.fails(ANN, "mooseng undo t --to s"), &["all but 1 of the entries were restored"]);
+    assert_says(
+        &desk.fails(ANN, "mooseng clone t c"),
+        &["c is complete except for 1 of its entries"],
+    );
+    assert_says(
+        &desk.fails(ANN, "mooseng undo t --to s"),
+        &["all but 1 of the entries were restored"],
+    );
     assert_eq!(desk.run("cat t/team/f t/z; ls c"), "old\nold\na\nteam\nz\n");
 }
 

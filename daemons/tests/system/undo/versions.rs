@@ -9,7 +9,10 @@ fn undo_puts_no_version_over_later_work_unless_it_is_named() {
         .run("echo 1 > f; touch -d '2020-12-24 10:00Z' f; sed -i s/1/2/ f; mooseng undo f; cat f");
     assert_says(
         &said,
-        &["f: the version from 2020-12-24 10:00:00 UTC replaces the one from 20", "was restored\n1\n"],
+        &[
+            "f: the version from 2020-12-24 10:00:00 UTC replaces the one from 20",
+            "was restored\n1\n",
+        ],
     );
     for (nth, work) in [
         "echo 3 > $f",
@@ -43,7 +46,11 @@ fn undo_takes_several_paths_and_a_dry_run_changes_nothing() {
     let before = state();
     assert_says(
         &desk.run("mooseng undo --dry-run a b d"),
-        &["a: in the trash since 20", "b: the version from", "d: 3 entries (2 B) would be restored"],
+        &[
+            "a: in the trash since 20",
+            "b: the version from",
+            "d: 3 entries (2 B) would be restored",
+        ],
     );
     let said = desk.run("mooseng undo -n t --to s --delete");
     assert_says(
@@ -92,7 +99,10 @@ fn a_directory_that_was_closed_since_the_snapshot_stays_closed() {
     desk.run_as(ANN, "mkdir -p d/{mode,group,acl,denied,opened}; chmod 750 d/group; chmod 700 d/acl d/opened; setfacl -m u:1003:rx d/acl");
     desk.snapshot("s");
     desk.run_as(ANN, "cd d; chmod 700 mode; chgrp 200 group; setfacl -b acl; setfacl -m u:1003:0 denied; chmod 755 opened; for d in *; do echo secret > $d/f; done");
-    assert_says(&desk.run_as(ANN, "mooseng undo d --to s"), &["d/mode: permissions were tightened"]);
+    assert_says(
+        &desk.run_as(ANN, "mooseng undo d --to s"),
+        &["d/mode: permissions were tightened"],
+    );
     assert_eq!(desk.run_as(EVE, "cat d/{mode,group,acl,denied,opened}/f 2> /dev/null || true"), "");
     assert_says(
         &desk.run_as(ANN, "mooseng undo d/mode --to s --all"),
