@@ -175,8 +175,7 @@ async fn serve(
         server = nodes::start_chunkserver(plan, dirs, compressed) => server?,
     };
     let listener =
-        mooseng_process::metrics::listen(metrics, "or set `chunkserver_metrics` in [node]")
-            .await?;
+        mooseng_process::metrics::listen(metrics, "or set `chunkserver_metrics` in [node]").await?;
     signals::notify_ready();
     mooseng_process::exposure::warn_if_open(server.trust());
     tracing::info!(address = %server.local_addr(), disks = server.disks().len(), "chunkserver started");

@@ -104,8 +104,9 @@ impl RunningMaster {
         let master = Master::start(plan.config, disk).await.map_err(Fail::new)?;
         let grpc = mooseng_wire::address::to_bind(&plan.grpc, master.trust());
         let admin = AdminServer::start(master.admin(), &grpc).await;
-        let admin =
-            admin.map_err(|e| Fail::new(format!("{e}; choose a different address with --grpc-listen")))?;
+        let admin = admin.map_err(|e| {
+            Fail::new(format!("{e}; choose a different address with --grpc-listen"))
+        })?;
         let mover = MoverThread::start(master.mover_link()).map_err(Fail::runtime)?;
         Ok(RunningMaster { master, admin, mover })
     }

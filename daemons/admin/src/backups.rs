@@ -55,7 +55,10 @@ impl Masters {
     /// Begins a backup. Its first piece has the head.
     pub async fn begin_backup(&self) -> Result<(pb::BackupHead, pb::BackupPiece), Fail> {
         let first = self.backup_piece(Default::default()).await?;
-        Ok((first.head.clone().ok_or_else(|| Fail::new("the metadata backup has no header"))?, first))
+        Ok((
+            first.head.clone().ok_or_else(|| Fail::new("the metadata backup has no header"))?,
+            first,
+        ))
     }
 
     /// The piece of a backup that follows the one in the request.

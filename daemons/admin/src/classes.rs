@@ -238,7 +238,8 @@ impl Target {
         let mut files = None;
         if let Some(tree) = tree {
             let known = self.read_classes().await?.classes.into_iter().find(|one| one.name == name);
-            let gone = || Fail::new(format!("class {name} was removed while the command was running"));
+            let gone =
+                || Fail::new(format!("class {name} was removed while the command was running"));
             files = Some(super::convert::tree(tree, known.ok_or_else(gone)?.id)?);
         }
         Ok(ChosenClass { path: self.typed.display().to_string(), class: name, files })

@@ -366,8 +366,9 @@ impl Masters {
                         refusal = Some((grpc, Refused(status.message().to_owned())));
                     }
                     Err(status) if status.code() == Code::Unimplemented => {
-                        let line =
-                            format!("the master at {grpc} does not support this command: upgrade it");
+                        let line = format!(
+                            "the master at {grpc} does not support this command: upgrade it"
+                        );
                         too_old.get_or_insert(Status::unimplemented(line));
                     }
                     Err(status) => return Err(status.into()),
@@ -396,7 +397,8 @@ impl Masters {
             ));
         }
         let wrong_port = self.wrong_port().await;
-        let why = wrong_port.unwrap_or(format!("{}; specify a running master with --masters", last.line));
+        let why =
+            wrong_port.unwrap_or(format!("{}; specify a running master with --masters", last.line));
         Fail::new(format!("no master answered; {why}"))
     }
 

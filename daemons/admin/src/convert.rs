@@ -75,7 +75,9 @@ pub(super) fn tree(top: &Path, class: u32) -> Result<u64, Fail> {
     let Some((path, error)) = first else { return Ok(files) };
     let remedy = match Errno::from_io_error(&error) {
         Some(Errno::OPNOTSUPP) => "upgrade all masters",
-        Some(Errno::PERM) => "run the command again as their owner or as root, or upgrade the mount",
+        Some(Errno::PERM) => {
+            "run the command again as their owner or as root, or upgrade the mount"
+        }
         _ => "run the command again as a user with write access to them",
     };
     let path = below(top, &path);

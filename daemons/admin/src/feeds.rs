@@ -108,7 +108,9 @@ impl Target {
                  does not squash root"
             }
             Errno::ENOTDIR => "not a directory: watch the directory that contains the file",
-            Errno::EOPNOTSUPP => "the mount or the masters are too old to support change feeds: upgrade them",
+            Errno::EOPNOTSUPP => {
+                "the mount or the masters are too old to support change feeds: upgrade them"
+            }
             Errno::EBUSY => "the leader is still preparing the change feed",
             Errno::EIO => "the masters are not responding",
             other => return Fail::at(&self.typed, other),

@@ -30,6 +30,7 @@ pub mod identity;
 pub mod machine;
 mod members;
 pub mod monitor;
+pub mod names;
 pub mod regions;
 pub mod snapshots;
 pub mod status;

@@ -1,5 +1,6 @@
 //! Mounts, locks, events, samples, files at risk, and maintenance.
 
+use super::names::{self, Role};
 use super::status::{Status, severity_name};
 use super::{Masters, Target};
 use bytes::Bytes;
@@ -150,37 +151,45 @@ pub struct Maintained {
 }
 
 impl Status {
-    /// The chunkservers that these words name: by a number such as `s3`, or by a label such as
-    /// `rack=r1`. A word with several labels joined by `+` names the servers that have all of them.
+    /// The chunkservers that these words name: by an ID such as `s3`, a label such as `rack=r1`, a
+    /// host name or an address. A word with several labels joined by `+` names the servers that have
+    /// all of them.
     pub fn select(&self, words: &[String]) -> Result<Vec<u64>, Fail> {
+        let nodes = self.nodes(Role::Chunkserver);
         let mut all = BTreeSet::new();
         for word in words.iter().map(|word| word.trim()) {
-            let number = word.strip_prefix('s').unwrap_or(word).parse::<u64>().ok();
-            let has = |labels: &[String], wanted: &str| labels.iter().any(|label| label == wanted);
-            let named = self.servers.iter().filter(|server| {
-                let is_named = || word.split('+').all(|label| has(&server.labels, label));
-                server.state != "removed"
-                    && number.map_or_else(is_named, |number| number == server.server)
-            });
-            let named: Vec<_> = named.collect();
-            let regions: BTreeSet<_> =
-                named.iter().map(|server| region_of(&server.labels)).collect();
-            match Vec::from_iter(regions)[..] {
-                [] => {
-                    return Err(Fail::new(format!(
-                        "no chunkserver has the number or label `{word}`: see `mooseng chunkserver list`"
-                    )));
-                }
-                [_] => all.extend(named.iter().map(|server| server.server)),
-                [.., last] => {
-                    return Err(Fail::new(format!(
-                        "label `{word}` exists in several regions: specify one, as in \
-                         region={last}+{word}"
-                    )));
-                }
+            let mut found = self.with_labels(word)?;
+            if Role::Chunkserver.parse_id(word).is_some() {
+                let named = self.find(Role::Chunkserver, word)?;
+                found = Vec::from_iter(nodes.contains(&named).then_some(named.id));
+            } else if found.is_empty() {
+                found.extend(names::on_host(&nodes, word).iter().map(|node| node.id));
             }
+
+            if found.is_empty() {
+                return Err(Fail::new(format!(
+                    "no chunkserver has the ID, host name or label `{word}`: see `mooseng chunkserver list`"
+                )));
+            }
+            all.extend(found);
         }
         Ok(all.into_iter().collect())
+    }
+
+    /// The chunkservers that have all labels in the word. They must be in one region.
+    fn with_labels(&self, word: &str) -> Result<Vec<u64>, Fail> {
+        let has_labels =
+            |labels: &[String]| word.split('+').all(|it| labels.iter().any(|own| own == it));
+        let found =
+            self.servers.iter().filter(|it| it.state != "removed" && has_labels(&it.labels));
+
+        let regions = BTreeSet::from_iter(found.clone().map(|server| region_of(&server.labels)));
+        if let [_, .., last] = Vec::from_iter(regions)[..] {
+            return Err(Fail::new(format!(
+                "label `{word}` exists in several regions: specify one, as in region={last}+{word}"
+            )));
+        }
+        Ok(found.map(|server| server.server).collect())
     }
 }
 

@@ -21,6 +21,9 @@ pub struct Quota {
     /// Its limits of load, if it has any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub per_second: Option<Rates>,
+    /// The path that was asked for is not the volume itself. Only current masters tell that.
+    #[serde(skip)]
+    pub is_inside: bool,
 }
 
 /// How much the mounts and gateways whose export lies in a volume may do together in a second.
@@ -106,6 +109,7 @@ impl From<pb::QuotaStatus> for Quota {
             }),
             volume: String::from_utf8_lossy(&quota.volume).into_owned(),
             all: Use::new(quota.used, quota.limit),
+            is_inside: quota.is_inside,
             owners: quota.user_limit.map(|_| owners),
         }
     }
@@ -151,6 +155,19 @@ impl From<pb::HistoryStatus> for History {
 }
 
 impl Target {
+    /// The limits of this path's volume, and of a user or group in it. The masters answer, even if
+    /// the path is on a mount.
+    pub async fn current_quota(&self, who: Option<Who>) -> Result<Quota, Fail> {
+        let shown = Vec::from_iter(who.filter(|who| *who != Who::ANY_USER).map(|who| who.0));
+        let request = pb::QuotaRequest {
+            base: self.base,
+            path: self.path.clone(),
+            shown,
+            ..Default::default()
+        };
+        self.masters.call(request, method!(quota)).await.map(Quota::from)
+    }
+
     /// Sets those limits of this path's volume that are given; 0 takes one away.
     pub async fn quota(
         &self,
@@ -224,12 +241,20 @@ pub struct Sum {
 /// Asks the mount that has this path.
 pub fn sum(path: &Path) -> Result<Sum, Fail> {
     let mut text = [0; 64];
-    let len = rustix::fs::lgetxattr(path, mooseng_core::posix::SUMS, &mut text).map_err(|errno| match errno {
-        Errno::BUSY => Fail::at(path, "the leader is still counting the files that predate the \
-             upgrade: try again in a minute"),
-        Errno::NODATA | Errno::OPNOTSUPP => Fail::at(path, "not in the live filesystem of a MooseNG mount, or the mount is too old: use `du`"),
-        other => Fail::at(path, std::io::Error::from(other)),
-    })?;
+    let len = rustix::fs::lgetxattr(path, mooseng_core::posix::SUMS, &mut text).map_err(
+        |errno| match errno {
+            Errno::BUSY => Fail::at(
+                path,
+                "the leader is still counting the files that predate the \
+             upgrade: try again in a minute",
+            ),
+            Errno::NODATA | Errno::OPNOTSUPP => Fail::at(
+                path,
+                "not in the live filesystem of a MooseNG mount, or the mount is too old: use `du`",
+            ),
+            other => Fail::at(path, std::io::Error::from(other)),
+        },
+    )?;
     let numbers = String::from_utf8_lossy(&text[..len]);
     // Changes that are not summed up yet can make a number negative for a moment.
     let numbers: Vec<u64> = numbers.split(' ').map(|number| number.parse().unwrap_or(0)).collect();

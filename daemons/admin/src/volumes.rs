@@ -39,9 +39,7 @@ impl From<VolumeInfo> for Details {
             (path, name) => format!("/{path}/.snapshots/{name}"),
         };
         let problem = |errno| match errno {
-            Errno::ESTALE => {
-                "its source was deleted: remove the new volume too".to_owned()
-            }
+            Errno::ESTALE => "its source was deleted: remove the new volume too".to_owned(),
             Errno::EDQUOT => {
                 "its quota or a parent volume's quota is exhausted: raise the quota".to_owned()
             }
@@ -116,9 +114,9 @@ impl Target {
         kind: Option<Kind>,
         wait_ms: u32,
     ) -> Result<VolumeInfo, Fail> {
-        self.volume(kind, wait_ms)
-            .await?
-            .ok_or_else(|| Fail::at(&self.typed, "the volume was removed while the command was running"))
+        self.volume(kind, wait_ms).await?.ok_or_else(|| {
+            Fail::at(&self.typed, "the volume was removed while the command was running")
+        })
     }
 
     /// A new volume with the files of this one, or with those of its snapshot unless that name is
@@ -150,21 +148,26 @@ impl Target {
         if let Ok(Some(old)) = self.volume(None, 0).await
             && Details::from(old).volume.state == "ready"
         {
-            return Err(Fail::at(&self.typed, "this volume already exists: choose a different name"));
+            return Err(Fail::at(
+                &self.typed,
+                "this volume already exists: choose a different name",
+            ));
         }
         let mut kind = Some(Kind::Create(new));
         loop {
             let new = Details::from(self.existing_volume(kind.take(), WAIT_MS).await?);
             match (new.volume.state, &new.problem) {
                 (_, Some(why)) => {
-                    return Err(Fail::at(
-                        &self.typed,
-                        format!("the clone stopped because {why}"),
-                    ));
+                    return Err(Fail::at(&self.typed, format!("the clone stopped because {why}")));
                 }
                 ("cloning", _) => {}
                 ("ready", _) => return Ok(new),
-                _ => return Err(Fail::at(&self.typed, "the volume was removed while the command was running")),
+                _ => {
+                    return Err(Fail::at(
+                        &self.typed,
+                        "the volume was removed while the command was running",
+                    ));
+                }
             }
         }
     }

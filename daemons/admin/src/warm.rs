@@ -104,10 +104,7 @@ pub fn warm(path: &Path) -> Result<Warmed, Fail> {
     let cache_size = stat("cache_size")?;
     let dropped_before = stat("cache_dropped_bytes")?;
     if cache_size == 0 {
-        return Err(Fail::at(
-            path,
-            "the mount has no disk cache: mount it with -o cache_dir=DIR",
-        ));
+        return Err(Fail::at(path, "the mount has no disk cache: mount it with -o cache_dir=DIR"));
     }
     let top = fs::canonicalize(path).map_err(|error| Fail::at(path, error))?;
     let found = system().stat(&top).map_err(|error| Fail::at(path, error))?;

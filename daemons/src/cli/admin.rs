@@ -2,6 +2,8 @@
 
 use super::{Common, status};
 use clap::Subcommand;
+use mooseng_admin::Masters;
+use mooseng_admin::names::{Node, Role};
 use mooseng_process::config::address;
 use mooseng_process::fail::Fail;
 use mooseng_process::out;
@@ -15,7 +17,8 @@ pub(super) enum MasterCommand {
     },
     /// Remove a master from the cluster
     Remove {
-        /// Master ID, as shown by `master list`
+        /// Master ID, host name or address, as shown by `master list`
+        #[arg(value_name = "MASTER")]
         node: String,
     },
     /// List the masters
@@ -32,7 +35,7 @@ pub(super) enum ChunkserverCommand {
     ///
     /// The chunkserver remembers the disk across restarts. Existing data is rebalanced onto it.
     AddDisk {
-        /// Chunkserver ID, as shown by `chunkserver list`
+        /// Chunkserver ID, host name or address, as shown by `chunkserver list`
         server: String,
         /// Absolute path on the chunkserver's machine: an empty directory, or a disk that was
         /// previously removed from this chunkserver
@@ -46,7 +49,7 @@ pub(super) enum ChunkserverCommand {
     ///
     /// The disk must be drained, failed or missing. Afterwards you can unmount it.
     RemoveDisk {
-        /// Chunkserver ID, as shown by `chunkserver list`
+        /// Chunkserver ID, host name or address, as shown by `chunkserver list`
         server: String,
         /// Path or ID of the disk, as shown by `chunkserver disks`
         #[arg(value_name = "PATH|ID")]
@@ -58,7 +61,7 @@ pub(super) enum ChunkserverCommand {
     },
     /// Start a new scrub of a chunkserver's disks now
     Scrub {
-        /// Chunkserver ID, as shown by `chunkserver list`
+        /// Chunkserver ID, host name or address, as shown by `chunkserver list`
         server: String,
         /// Scrub only the disk with this path or ID, as shown by `chunkserver disks`
         #[arg(long, value_name = "PATH|ID")]
@@ -69,7 +72,7 @@ pub(super) enum ChunkserverCommand {
     /// While in maintenance, a chunkserver can be offline without its chunks being rebuilt
     /// elsewhere.
     Maintain {
-        /// Chunkserver IDs such as s3, or labels such as rack=r1
+        /// Chunkserver IDs such as s3, host names, or labels such as rack=r1
         #[arg(required = true, value_delimiter = ',', value_name = "SERVER|LABEL")]
         servers: Vec<String>,
         /// Duration of the maintenance, such as 30m or 2h; at most 7 days
@@ -81,7 +84,7 @@ pub(super) enum ChunkserverCommand {
     },
     /// Move all replicas off a chunkserver so that it can be stopped
     Drain {
-        /// Chunkserver ID, as shown by `chunkserver list`
+        /// Chunkserver ID, host name or address, as shown by `chunkserver list`
         server: String,
         /// Drain only the disk with this path or ID, as shown by `chunkserver disks`
         #[arg(long, value_name = "PATH|ID")]
@@ -96,7 +99,7 @@ pub(super) enum ChunkserverCommand {
     },
     /// Permanently remove a chunkserver from the cluster
     Remove {
-        /// Chunkserver ID, as shown by `chunkserver list`
+        /// Chunkserver ID, host name or address, as shown by `chunkserver list`
         server: String,
     },
 }
@@ -111,12 +114,12 @@ pub(super) async fn master(common: &Common, command: MasterCommand) -> Result<()
             common.print(&added, &format!("m{} at {address} is now a voter", added.node));
         }
         MasterCommand::Remove { node } => {
-            let node = number(&node, 'm')?;
             let masters = common.connect()?;
-            let removed = masters.remove_master(node).await?;
+            let master = masters.status().await?.find(Role::Master, &node)?;
+            let removed = masters.remove_master(master.id).await?;
             masters.update_credential().await;
             let text = format!(
-                "removed m{node} from the cluster; you can now stop it. All join tokens were \
+                "removed {master} from the cluster; you can now stop it. All join tokens were \
                  revoked; get new ones with `mooseng invite` or `mooseng token`"
             );
             common.print(&removed, &text);
@@ -149,68 +152,82 @@ pub(super) async fn chunkserver(common: &Common, command: ChunkserverCommand) ->
             }
         }
         ChunkserverCommand::AddDisk { server, dir, kind } => {
-            let masters = common.connect()?;
-            let server = number(&server, 's')?;
-            let changed = masters.add_disk(server, &dir, kind.unwrap_or_default()).await?;
-            let disk = masters.disk(server, &dir).await.ok();
-            if disk.as_ref().is_some_and(|disk| disk.is_on_root) {
-                eprintln!(
-                    "warning: {dir} is on the root filesystem of s{server}. If its disk is not \
-                     mounted, run `mooseng chunkserver drain s{server} --disk {dir}` and \
-                     `remove-disk`, then mount it"
-                );
-            }
-            let kind = disk.and_then(|disk| disk.kind);
-            let kind =
-                kind.map(|kind| format!(
-                    " (device class {})",
-                    out::plain(&kind)
-                )).unwrap_or_default();
-            common.print(&changed, &format!("s{server} now uses disk {dir}{kind}"));
+            add_disk(common, &server, &dir, kind).await?;
         }
         ChunkserverCommand::RemoveDisk { server, disk, force } => {
-            let changed =
-                common.connect()?.remove_disk(number(&server, 's')?, &disk, force).await?;
-            common.print(&changed, &format!("removed disk {disk} from s{}", changed.server));
+            let (masters, server) = find_server(common, &server).await?;
+            let changed = masters.remove_disk(server.id, &disk, force).await?;
+            common.print(&changed, &format!("removed disk {disk} from {server}"));
         }
         ChunkserverCommand::Scrub { server, disk } => {
-            let begun =
-                common.connect()?.scrub_disks(number(&server, 's')?, disk.as_deref()).await?;
-            common.print(
-                &begun,
-                "started the scrub: `mooseng chunkserver disks` shows its progress",
+            let (masters, server) = find_server(common, &server).await?;
+            let begun = masters.scrub_disks(server.id, disk.as_deref()).await?;
+            let text = format!(
+                "started a scrub on {server}: `mooseng chunkserver disks` shows its progress"
             );
+            common.print(&begun, &text);
         }
         ChunkserverCommand::Drain { server, disk: Some(disk), cancel, force } => {
-            let changed =
-                common.connect()?.drain_disk(number(&server, 's')?, &disk, (cancel, force)).await?;
+            let (masters, server) = find_server(common, &server).await?;
+            let changed = masters.drain_disk(server.id, &disk, (cancel, force)).await?;
             let what = if cancel {
                 "accepts new replicas again"
             } else {
                 "is draining: `mooseng status` shows when it can be removed"
             };
-            common.print(&changed, &format!("disk {disk} of s{} {what}", changed.server));
+            common.print(&changed, &format!("disk {disk} of {server} {what}"));
         }
         ChunkserverCommand::Drain { server, disk: None, cancel, force } => {
-            let server = number(&server, 's')?;
-            let changed = common.connect()?.drain_server(server, (cancel, force)).await?;
+            let (masters, server) = find_server(common, &server).await?;
+            let changed = masters.drain_server(server.id, (cancel, force)).await?;
             let text = if cancel {
-                format!("s{server} accepts new replicas again")
+                format!("{server} accepts new replicas again")
             } else {
-                format!("s{server} is draining: stop it when `chunkserver list` shows 0 replicas")
+                format!("{server} is draining: stop it when `chunkserver list` shows 0 replicas")
             };
             common.print(&changed, &text);
         }
         ChunkserverCommand::Remove { server } => {
-            let server = number(&server, 's')?;
-            let removed = common.connect()?.remove_server(server).await?;
+            let (masters, server) = find_server(common, &server).await?;
+            let removed = masters.remove_server(server.id).await?;
             let text = format!(
-                "removed s{server}; wipe its disks before reusing them, except for any that \
+                "removed {server}; wipe its disks before reusing them, except for any that \
                  another chunkserver has adopted"
             );
             common.print(&removed, &text);
         }
     }
+    Ok(())
+}
+
+/// Connects, and finds the chunkserver with this ID, host name or address.
+async fn find_server(common: &Common, name: &str) -> Result<(Masters, Node), Fail> {
+    let masters = common.connect()?;
+    let server = masters.status().await?.find(Role::Chunkserver, name)?;
+    Ok((masters, server))
+}
+
+async fn add_disk(
+    common: &Common,
+    name: &str,
+    dir: &str,
+    kind: Option<String>,
+) -> Result<(), Fail> {
+    let (masters, server) = find_server(common, name).await?;
+    let changed = masters.add_disk(server.id, dir, kind.unwrap_or_default()).await?;
+
+    let disk = masters.disk(server.id, dir).await.ok();
+    if disk.as_ref().is_some_and(|disk| disk.is_on_root) {
+        eprintln!(
+            "warning: {dir} is on the root filesystem of {server}. If its disk is not mounted, \
+             run `mooseng chunkserver drain s{} --disk {dir}` and `remove-disk`, then mount it",
+            server.id
+        );
+    }
+
+    let kind = disk.and_then(|disk| disk.kind);
+    let kind = kind.map(|kind| format!(" (device class {})", out::plain(&kind)));
+    common.print(&changed, &format!("{server} now uses disk {dir}{}", kind.unwrap_or_default()));
     Ok(())
 }
 
@@ -222,8 +239,10 @@ async fn maintain(common: &Common, words: &[String], time: &str) -> Result<(), F
     };
     let for_ms = mooseng_process::units::time_ms(time).ok_or_else(bad)?;
     let masters = common.connect()?;
-    let servers = masters.status().await?.select(words)?;
-    let names = servers.iter().map(|server| format!("s{server}")).collect::<Vec<_>>().join(", ");
+    let status = masters.status().await?;
+    let servers = status.select(words)?;
+    let names = servers.iter().map(|id| status.node(Role::Chunkserver, *id).to_string());
+    let names = Vec::from_iter(names).join(", ");
     let done = masters.maintain(servers, for_ms).await?;
     let text = match for_ms {
         0 => format!("no longer in maintenance: {names}"),
@@ -236,12 +255,4 @@ async fn maintain(common: &Common, words: &[String], time: &str) -> Result<(), F
     };
     common.print(&done, &text);
     Ok(())
-}
-
-/// The number of a server or mount, typed as `m3` or `3`.
-pub(super) fn number(text: &str, prefix: char) -> Result<u64, Fail> {
-    let digits = text.strip_prefix([prefix, prefix.to_ascii_uppercase()]).unwrap_or(text);
-    digits.parse().map_err(|_| Fail::usage(format!(
-        "`{text}` is not a valid ID: use one such as {prefix}1"
-    )))
 }

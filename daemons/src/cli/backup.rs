@@ -1,6 +1,6 @@
 //! `mooseng backup` and `mooseng move`.
 
-use super::{Common, key};
+use super::{Common, key, traps};
 use crate::cli::copies::backups::Bucket;
 use clap::{Args, Subcommand};
 use mooseng_admin::Masters;
@@ -153,6 +153,7 @@ async fn back_up(
         Some(bucket) => fetch_into(&masters, bucket, key).await?,
         None => fetch(&masters, path, key).await?,
     };
+    traps::warn_of_backup_named_like_a_verb(path, &file, key.is_some());
     let keep_ms = masters.set_upkeep(Kind::BackupNs(head.time_ns)).await?;
     match (last, &bucket) {
         (None, _) => {}
@@ -228,9 +229,8 @@ pub(super) async fn find(path: &Path, scratch: &Path) -> Result<PathBuf, Fail> {
 
     let url = path.to_string_lossy();
     let named = url.rsplit_once('/').filter(|(_, name)| name.ends_with(".backup"));
-    let (prefix, name) = named.ok_or_else(|| Fail::usage(format!(
-        "{url}: specify a .backup file in the bucket"
-    )))?;
+    let (prefix, name) =
+        named.ok_or_else(|| Fail::usage(format!("{url}: specify a .backup file in the bucket")))?;
     let file = scratch.join(name);
     Bucket::open(prefix.as_ref())?.download(name, &file, u64::MAX).await.map(|()| file)
 }
@@ -313,10 +313,7 @@ pub(super) fn open(file: &Path, key: Option<&Key>) -> Result<Backup, Fail> {
         place(file).and_then(|(disk, name)| Backup::open(disk.open(name, OpenMode::Read)?, key));
     let backup = opened.map_err(|error| Fail::at(file, error))?;
     if key.is_some() && !backup.is_encrypted() {
-        return Err(Fail::at(
-            file,
-            "the backup is not encrypted: if you trust it, omit --key",
-        ));
+        return Err(Fail::at(file, "the backup is not encrypted: if you trust it, omit --key"));
     }
     Ok(backup)
 }

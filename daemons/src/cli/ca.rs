@@ -9,29 +9,20 @@ use mooseng_process::fail::Fail;
 use mooseng_process::{credentials, out, units};
 use std::path::PathBuf;
 
-#[derive(Args)]
-pub(super) struct Consent {
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    yes: bool,
-}
-
-impl Consent {
-    /// Shows what a command will do, and ends it unless the user agrees.
-    fn ask(&self, what: &str, list: &[String]) -> Result<(), Fail> {
-        eprintln!("{what}");
-        list.iter().for_each(|line| eprintln!("  {line}"));
-        if self.yes {
-            return Ok(());
-        }
-        eprintln!("continue? [y/N]");
-        let mut answer = String::new();
-        let _ = std::io::stdin().read_line(&mut answer);
-        if matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
-            return Ok(());
-        }
-        Err(Fail::new("nothing was changed: answer y, or use --yes in a script"))
+/// Shows what a command will do, and fails unless the user agrees.
+fn confirm(common: &Common, what: &str, list: &[String]) -> Result<(), Fail> {
+    eprintln!("{what}");
+    list.iter().for_each(|line| eprintln!("  {line}"));
+    if common.yes {
+        return Ok(());
     }
+    eprintln!("continue? [y/N]");
+    let mut answer = String::new();
+    let _ = std::io::stdin().read_line(&mut answer);
+    if matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
+        return Ok(());
+    }
+    Err(Fail::new("nothing was changed: answer y, or use --yes in a script"))
 }
 
 #[derive(Subcommand)]
@@ -39,9 +30,9 @@ pub(super) enum CaCommand {
     /// Create a CA for a cluster that was set up with version 0.1.0
     ///
     /// The cluster stays online, and its existing processes are issued credentials.
-    Create(Consent),
+    Create,
     /// Start rejecting processes that have no credential
-    Enforce(Consent),
+    Enforce,
     /// Rotate the CA and revoke all join tokens, without restarts
     ///
     /// Generates a new root certificate and new ticket keys. Every process gets a new certificate
@@ -124,14 +115,12 @@ pub(super) struct AdmitArgs {
     /// access]
     #[arg(long, value_name = "EXPORT")]
     like: Option<String>,
-    #[command(flatten)]
-    consent: Consent,
 }
 
 pub(super) async fn run(common: &Common, command: CaCommand) -> Result<(), Fail> {
     let masters = common.connect()?;
     let (done, text) = match command {
-        CaCommand::Create(consent) => return create(common, &consent).await,
+        CaCommand::Create => return create(common).await,
         CaCommand::List => return list(common).await,
         CaCommand::Reader { name, out } => {
             let file =
@@ -150,19 +139,19 @@ pub(super) async fn run(common: &Common, command: CaCommand) -> Result<(), Fail>
         CaCommand::Administrator { out } => {
             let place = export::new_file(&out)?;
             let made = masters.add_administrator(&place).await?;
-            let line =
-                format!(
-                    "created administrator credential {place}; use it as:  mooseng --credential \
+            let line = format!(
+                "created administrator credential {place}; use it as:  mooseng --credential \
                      {place} status"
-                );
+            );
             common.print(&made, &line);
             return Ok(());
         }
-        CaCommand::Enforce(consent) => {
+        CaCommand::Enforce => {
             let status = common.connect()?.status().await?;
             if status.has_identity {
                 let count = status.in_clear.len();
-                consent.ask(
+                confirm(
+                    common,
                     &format!("{count} processes have no credential and will be rejected"),
                     &status.in_clear,
                 )?;
@@ -179,7 +168,7 @@ pub(super) async fn run(common: &Common, command: CaCommand) -> Result<(), Fail>
     Ok(())
 }
 
-async fn create(common: &Common, consent: &Consent) -> Result<(), Fail> {
+async fn create(common: &Common) -> Result<(), Fail> {
     let status = common.connect()?.status().await?;
     if status.has_identity {
         return Err(Fail::new(
@@ -187,7 +176,8 @@ async fn create(common: &Common, consent: &Consent) -> Result<(), Fail> {
         ));
     }
     credentials::shelf()?;
-    consent.ask(
+    confirm(
+        common,
         "these processes will be issued credentials with their current permissions",
         &status.in_clear,
     )?;
@@ -234,10 +224,11 @@ pub(super) async fn invite(common: &Common, args: InviteArgs) -> Result<(), Fail
         Invited::Mount => NodeRole::Client,
     });
     let valid_ms = args.valid.map_or(Ok(usual.valid_ms), |typed| {
-        let wrong =
-            || Fail::usage(format!(
+        let wrong = || {
+            Fail::usage(format!(
                 "--valid {typed} is not a valid duration: use a value such as 30min or 7d"
-            ));
+            ))
+        };
         units::time_ms(&typed).ok_or_else(wrong)
     })?;
     let export = args.export.unwrap_or(usual.export);
@@ -274,7 +265,7 @@ pub(super) async fn admit(common: &Common, args: AdmitArgs) -> Result<(), Fail> 
         format!("address  {}", waiting.address),
         format!("access   {rights}"),
     ];
-    args.consent.ask("this process is waiting to be admitted with that code", &lines)?;
+    confirm(common, "this process is waiting to be admitted with that code", &lines)?;
     let admitted = masters.admit(waiting).await?;
     let text = format!("admitted the {} at {}", admitted.role, admitted.address);
     common.print(&admitted, &text);

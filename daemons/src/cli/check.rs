@@ -78,8 +78,7 @@ async fn check(
         damage = damage.or(faulty.map(|it| {
             format!(
                 "the metadata database of master m{} is {}: see `mooseng health`",
-                it.node,
-                it.tables
+                it.node, it.tables
             )
         }));
         result["masters"] = json!(scrubbed);

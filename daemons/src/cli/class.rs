@@ -202,10 +202,11 @@ fn kinds(
         }
     };
     let read = |word: &String| {
-        let bad =
-            || Fail::usage(format!(
+        let bad = || {
+            Fail::usage(format!(
                 "--on `{word}` is not a valid device class: use one word, such as ssd"
-            ));
+            ))
+        };
         pb::disk_kind(word)
             .map(|kind| if kind == "any" { String::new() } else { kind })
             .ok_or_else(bad)

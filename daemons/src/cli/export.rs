@@ -10,8 +10,7 @@ use mooseng_process::{credentials, out};
 use std::path::{Path, PathBuf};
 
 /// The help of `export set --all-as`, which can do less than the same flag of `export create`.
-const SET_ALL_AS: &str =
-    "Change the user and group that all users are mapped to; only for exports created with \
+const SET_ALL_AS: &str = "Change the user and group that all users are mapped to; only for exports created with \
      --all-as";
 
 #[derive(Subcommand)]
@@ -216,11 +215,9 @@ async fn create(common: &Common, args: CreateArgs) -> Result<(), Fail> {
 /// The place for a new credential. The key exists only in this file, so that is checked before the
 /// export is made.
 pub(super) fn new_file(path: &Path) -> Result<Place, Fail> {
-    let refused =
-        |error| Fail::new(format!(
-            "{}: {error}; choose a different file with --out",
-            path.display()
-        ));
+    let refused = |error| {
+        Fail::new(format!("{}: {error}; choose a different file with --out", path.display()))
+    };
     std::fs::File::create_new(path).and_then(|_| std::fs::remove_file(path)).map_err(refused)?;
     credentials::place(path)
 }

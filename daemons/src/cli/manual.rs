@@ -7,7 +7,7 @@ use std::path::Path;
 
 pub(super) fn write(dir: &Path) -> Result<(), Fail> {
     let programs: [Command; 4] = [
-        super::Cli::command(),
+        super::command(),
         crate::master::Cli::command(),
         crate::chunkserver::Cli::command(),
         mooseng_mount::Cli::command(),

@@ -2,6 +2,7 @@
 //! arguments, call [`mooseng_admin`] and print its results.
 
 mod admin;
+mod aliases;
 mod backup;
 mod ca;
 mod changes;
@@ -11,6 +12,7 @@ mod copies;
 mod events;
 mod export;
 mod file;
+pub(crate) mod help;
 mod init;
 pub(crate) mod key;
 mod manual;
@@ -22,6 +24,7 @@ mod snapshot;
 pub(crate) mod status;
 mod support;
 mod top;
+mod traps;
 mod trees;
 mod umount;
 mod unnamed_files;
@@ -30,7 +33,7 @@ mod usage;
 mod volume;
 
 use crate::dev;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use mooseng_admin::{Locator, Masters};
 use mooseng_process::config::Config;
 use mooseng_process::fail::{self, Fail};
@@ -40,7 +43,7 @@ use std::process::ExitCode;
 
 #[derive(Parser)]
 #[command(name = "mooseng", version, about = "A distributed POSIX filesystem")]
-pub(crate) struct Cli {
+struct Cli {
     #[command(flatten)]
     common: Common,
     #[command(subcommand)]
@@ -49,6 +52,7 @@ pub(crate) struct Cli {
 
 /// Flags of every command.
 #[derive(Args, Clone)]
+#[command(next_help_heading = "Global options")]
 pub(crate) struct Common {
     /// Addresses of the masters, as HOST or HOST:PORT; each master serves gRPC on PORT+1
     #[arg(long, global = true, value_delimiter = ',', value_name = "ADDR")]
@@ -65,6 +69,9 @@ pub(crate) struct Common {
     /// Fail if this user has not been admitted, instead of waiting for `mooseng admit`
     #[arg(long, global = true)]
     no_wait: bool,
+    /// Do not ask for confirmation
+    #[arg(long, short, global = true)]
+    yes: bool,
     /// Print JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
@@ -76,12 +83,26 @@ impl Common {
     }
 
     fn locator(&self) -> Locator {
-        let Common { masters, grpc, config, credential, no_wait, json: _ } = self.clone();
+        let Common { masters, grpc, config, credential, no_wait, .. } = self.clone();
         Locator { masters, grpc, config, credential, no_wait, kept: None }
     }
 
     fn connect(&self) -> Result<Masters, Fail> {
         self.locator().connect()
+    }
+
+    /// How a suggested command must begin to reach the same cluster as this one.
+    fn program(&self) -> String {
+        let path = |path: &Option<PathBuf>| path.clone().unwrap_or_default().display().to_string();
+        let flags = [
+            ("masters", self.masters.join(",")),
+            ("grpc", self.grpc.join(",")),
+            ("config", path(&self.config)),
+            ("credential", path(&self.credential)),
+        ];
+        let given = flags.iter().filter(|(_, value)| !value.is_empty());
+        let words = given.map(|(flag, value)| format!(" --{flag} {}", out::shell_word(value)));
+        format!("mooseng{}", String::from_iter(words))
     }
 
     /// Prints the result of a command: `value` for programs, or `text` for people.
@@ -133,12 +154,11 @@ enum Command {
         #[arg(long, short = 'n', value_name = "COUNT")]
         last: Option<usize>,
     },
-    /// Serve pages about the cluster on this machine, and print their address
-    Ui {
-        /// Port on 127.0.0.1 [default: a free one]
-        #[arg(long)]
-        port: Option<u16>,
-    },
+    /// Serve the web dashboard
+    ///
+    /// The dashboard is read-only. By default it listens on 127.0.0.1, at a URL that contains a
+    /// secret. To run it as a service with a fixed URL, use --password-file.
+    Ui(crate::ui::Args),
     /// List connected clients and their load, or evict a client
     Mounts(mounts::MountsArgs),
     /// Show the busiest clients, users, jobs or volumes
@@ -202,6 +222,9 @@ enum Command {
     /// Show or configure a volume's trash and automatic snapshots
     History(snapshot::HistoryArgs),
     /// Show or set a volume's quotas and rate limits
+    ///
+    /// Limits always apply to a whole volume. To limit a single directory, create it with `mooseng
+    /// volume create`.
     Quota(usage::QuotaArgs),
     /// Prefetch files into a mount's local disk cache
     Warm {
@@ -352,9 +375,15 @@ enum FileCommand {
     },
 }
 
+/// The parser of `mooseng`, with its aliases and its help.
+pub(crate) fn command() -> clap::Command {
+    help::add(aliases::add(Cli::command()))
+}
+
 /// The program `mooseng`.
 pub fn main() -> ExitCode {
-    fail::exit("mooseng", run(Cli::parse()))
+    let cli = Cli::from_arg_matches(&command().get_matches()).unwrap_or_else(|error| error.exit());
+    fail::exit("mooseng", run(cli))
 }
 
 fn run(cli: Cli) -> Result<(), Fail> {
@@ -372,7 +401,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::Health => std::process::exit(wait(status::health(&common))?.into()),
         Command::Support { file } => support::run(&common, file),
         Command::Events { last } => wait(events::run(&common, last)),
-        Command::Ui { port } => wait(ui(&common, port.unwrap_or(0))),
+        Command::Ui(args) => wait(crate::ui::run(common.locator(), common.json, &args)),
         Command::Mounts(args) => wait(mounts::mounts(&common, args)),
         Command::Top { by } => wait(top::run(&common, by)),
         Command::Watch(args) => wait(changes::watch(&common, args)),
@@ -415,13 +444,6 @@ fn run(cli: Cli) -> Result<(), Fail> {
     }
 }
 
-async fn ui(common: &Common, port: u16) -> Result<(), Fail> {
-    let pages = crate::ui::Pages::open(&common.locator(), port).await?;
-    pages.try_masters().await?;
-    common.print(&serde_json::json!({ "url": pages.url }), &pages.url);
-    match pages.serve().await {}
-}
-
 /// Runs a command that sends requests to masters.
 pub(crate) fn wait<T>(work: impl Future<Output = Result<T, Fail>>) -> Result<T, Fail> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -429,22 +451,4 @@ pub(crate) fn wait<T>(work: impl Future<Output = Result<T, Fail>>) -> Result<T, 
 }
 
 #[cfg(test)]
-mod tests {
-    use clap::CommandFactory;
-
-    /// clap panics when it reads a global flag that a command has defined with another type.
-    #[test]
-    fn a_flag_with_the_name_of_a_global_one_has_its_type() {
-        let top = super::Cli::command();
-        let mut commands = Vec::from_iter(top.get_subcommands());
-        while let Some(command) = commands.pop() {
-            commands.extend(command.get_subcommands());
-            for own in command.get_arguments() {
-                for global in top.get_arguments().filter(|global| global.get_id() == own.get_id()) {
-                    let types = [own, global].map(|arg| arg.get_value_parser().type_id());
-                    assert_eq!(types[0], types[1], "{} {own:?}", command.get_name());
-                }
-            }
-        }
-    }
-}
+mod tests;

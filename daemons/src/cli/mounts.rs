@@ -1,9 +1,10 @@
 //! `mooseng mounts`, `locks` and `stats`.
 
+use super::Common;
 use super::status::known;
-use super::{Common, admin};
 use clap::{Args, Subcommand};
 use mooseng_admin::monitor::Mount;
+use mooseng_admin::names::Role;
 use mooseng_process::fail::Fail;
 use mooseng_process::{out, say};
 use serde_json::Value;
@@ -21,21 +22,25 @@ pub(super) struct MountsArgs {
 
 #[derive(Subcommand)]
 enum MountsCommand {
+    /// List connected clients and their load (the default)
+    List,
     /// Evict a client by closing its session
     ///
     /// The client's locks are released, and its unsynced data goes to a rescue directory. A client
     /// that is still running opens a new session.
     Evict {
-        /// Client ID, as shown by `mooseng mounts`
+        /// Client ID, HOST or HOST:PID, as shown by `mooseng mounts`
+        #[arg(value_name = "CLIENT")]
         mount: String,
     },
 }
 
 pub(super) async fn mounts(common: &Common, args: MountsArgs) -> Result<(), Fail> {
     if let Some(MountsCommand::Evict { mount }) = args.command {
-        let mount = admin::number(&mount, 'x')?;
-        let evicted = common.connect()?.evict(mount).await?;
-        common.print(&evicted, &format!("evicted client x{mount}"));
+        let masters = common.connect()?;
+        let client = masters.status().await?.find(Role::Client, &mount)?;
+        let evicted = masters.evict(client.id).await?;
+        common.print(&evicted, &format!("evicted client {client}"));
         return Ok(());
     }
     let mut mounts = common.connect()?.status_with_mounts().await?.mounts;

@@ -2,6 +2,7 @@
 
 use super::{Common, status};
 use clap::Subcommand;
+use mooseng_admin::names::Role;
 use mooseng_admin::regions::Unreadable;
 use mooseng_process::fail::Fail;
 use mooseng_process::{out, say};
@@ -66,8 +67,9 @@ async fn list(common: &Common) -> Result<(), Fail> {
     }
     let unless_zero = |number: u64, text: String| if number == 0 { String::new() } else { text };
     let rows = regions.into_iter().map(|(name, region)| {
-        let master = |node| {
-            format!("m{node}{}", if region.observers.contains(node) { " (observer)" } else { "" })
+        let master = |node: &u64| {
+            let role = if region.observers.contains(node) { " as observer" } else { "" };
+            format!("{}{role}", status.node(Role::Master, *node))
         };
         let copies = status.copies_behind.get(name);
         let limit = region.limit_bytes_per_second;

@@ -1,10 +1,11 @@
 //! `mooseng restore`.
 
-use super::{Common, admin, backup};
+use super::{Common, backup};
 use crate::cli::copies::backups::Bucket;
 use crate::nodes;
 use clap::{Args, Subcommand};
 use mooseng_admin::identity::Key;
+use mooseng_admin::names::Role;
 use mooseng_admin::regions::Unreadable;
 use mooseng_core::limits::Limits;
 use mooseng_master::{RestoreError, RestorePlan, Restored};
@@ -51,18 +52,15 @@ enum RestoreCommand {
     /// Lists the damaged files, then deletes all data on the chunkservers that the metadata backup
     /// does not refer to.
     Finish {
-        /// Chunkservers that are permanently lost, such as s3
+        /// Chunkservers that are permanently lost, by ID (such as s3) or host name
         #[arg(long, value_delimiter = ',', value_name = "SERVER")]
         lost: Vec<String>,
-        /// Do not ask for confirmation
-        #[arg(long)]
-        yes: bool,
     },
 }
 
 pub(super) async fn run(common: &Common, args: RestoreArgs) -> Result<(), Fail> {
     match (&args.command, &args.file) {
-        (Some(RestoreCommand::Finish { lost, yes }), None) => finish(common, lost, *yes).await,
+        (Some(RestoreCommand::Finish { lost }), None) => finish(common, lost).await,
         (None, Some(file)) => restore(common, file, &args).await,
         _ => Err(Fail::usage("`mooseng restore finish` does not take a file")),
     }
@@ -214,10 +212,17 @@ async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(),
     Ok(())
 }
 
-async fn finish(common: &Common, lost: &[String], yes: bool) -> Result<(), Fail> {
-    let lost = lost.iter().map(|name| admin::number(name.trim(), 's'));
-    let lost = lost.collect::<Result<Vec<_>, _>>()?;
+async fn finish(common: &Common, names: &[String]) -> Result<(), Fail> {
+    let yes = common.yes;
     let masters = common.connect()?;
+    let mut lost = Vec::new();
+    if !names.is_empty() {
+        let status = masters.status().await?;
+        for name in names {
+            lost.push(status.find(Role::Chunkserver, name)?.id);
+        }
+    }
+
     let reply = masters.finish_restore(&lost, yes).await?;
     let files = reply.files.unwrap_or_default();
     let unknown = reply.unknown_bytes;

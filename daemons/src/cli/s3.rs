@@ -65,7 +65,7 @@ pub(super) struct CreateArgs {
     #[arg(long, value_name = "BUCKET[/DIR]")]
     bucket: Option<String>,
     /// Allow only reading and listing
-    #[arg(long, alias = "read-only")]
+    #[arg(long)]
     ro: bool,
     /// Access key ID, for example to reuse one from another object store [default: random]
     #[arg(long)]
@@ -186,12 +186,10 @@ async fn key(common: &Common, command: KeyCommand) -> Result<(), Fail> {
     match command {
         KeyCommand::Create(args) => {
             let key = masters.create_access_key(&args.export, args.wish()?).await?;
-            let mut text =
-                format!(
-                    "# This access key has the permissions of user {} in export {}",
-                    key.user,
-                    key.export
-                );
+            let mut text = format!(
+                "# This access key has the permissions of user {} in export {}",
+                key.user, key.export
+            );
             if key.limit != Limit::default() {
                 text += &format!(", and may only {}", rights(&key.limit));
             }
@@ -208,11 +206,8 @@ async fn key(common: &Common, command: KeyCommand) -> Result<(), Fail> {
                 .map(|it| vec![it.access_key_id, it.export, it.created, rights(&it.limit)]);
             out::table(&["ACCESS KEY", "EXPORT", "CREATED", "PERMISSIONS"], rows);
         }
-        KeyCommand::Revoke { id } => {
-            common.print(&masters.revoke_access_key(&id).await?, &format!(
-                "revoked access key {id}"
-            ))
-        }
+        KeyCommand::Revoke { id } => common
+            .print(&masters.revoke_access_key(&id).await?, &format!("revoked access key {id}")),
     }
     Ok(())
 }

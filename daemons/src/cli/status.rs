@@ -142,10 +142,7 @@ fn upkeep(upkeep: &mooseng_admin::backups::Upkeep) {
     };
     let delay = if upkeep.keep_seconds > 0 { " after the backup retention period" } else { "" };
     let kinds = [
-        (
-            upkeep.balancing_bytes,
-            format!("be rebalanced{}", moves(&upkeep.balancing_obstacle)),
-        ),
+        (upkeep.balancing_bytes, format!("be rebalanced{}", moves(&upkeep.balancing_obstacle))),
         (
             upkeep.tiering_bytes,
             format!("move to the right device class{}", moves(&upkeep.tiering_obstacle)),
@@ -168,11 +165,7 @@ fn upkeep(upkeep: &mooseng_admin::backups::Upkeep) {
         ("moving data", moving, upkeep.moved_per_second),
     ] {
         if bytes > 0 && rate > 0 {
-            say!(
-                "{what} at {}/s: about {} left",
-                out::size(rate),
-                span(bytes.div_ceil(rate))
-            );
+            say!("{what} at {}/s: about {} left", out::size(rate), span(bytes.div_ceil(rate)));
         }
     }
 }
@@ -244,6 +237,7 @@ pub(super) fn masters_table(status: &Status) {
         vec![
             format!("m{}", master.node),
             master.address.clone(),
+            known(master.host.as_ref()),
             role.to_owned(),
             known(master.alive.map(|alive| if alive { "yes" } else { "no" })),
             known((master.last_index > 0).then(|| format!("#{}", master.last_index))),
@@ -251,7 +245,10 @@ pub(super) fn masters_table(status: &Status) {
             known(master.encryption),
         ]
     });
-    out::table(&["MASTER", "ADDRESS", "ROLE", "ALIVE", "LOG", "VERSION", "ENCRYPTION"], rows);
+    out::table(
+        &["MASTER", "ADDRESS", "HOST", "ROLE", "ALIVE", "LOG", "VERSION", "ENCRYPTION"],
+        rows,
+    );
 }
 
 pub(super) fn servers_table(status: &Status) {
@@ -267,6 +264,7 @@ pub(super) fn servers_table(status: &Status) {
         vec![
             format!("s{}", server.server),
             server.address.clone(),
+            known(server.host.as_ref()),
             format!("{}{maintained}", server.state),
             alive(server).to_owned(),
             heard(disks),
@@ -276,8 +274,10 @@ pub(super) fn servers_table(status: &Status) {
             server.labels.join(","),
         ]
     });
-    let header =
-        ["SERVER", "ADDRESS", "STATE", "ALIVE", "DISKS", "FREE", "REPLICAS", "VERSION", "LABELS"];
+    let header = [
+        "SERVER", "ADDRESS", "HOST", "STATE", "ALIVE", "DISKS", "FREE", "REPLICAS", "VERSION",
+        "LABELS",
+    ];
     out::table(&header, rows);
 }
 
@@ -311,13 +311,18 @@ pub(super) fn disks_table(status: &Status, is_shown: fn(&Disk) -> bool) {
             scrub,
             known(disk.encryption),
         ];
-        names.into_iter().chain(facts.map(|fact| known(server.alive.then_some(fact)))).collect()
+        let facts = facts.map(|fact| known(server.alive.then_some(fact)));
+        names.into_iter().chain([known(server.host.as_ref())]).chain(facts).collect()
     };
     let rows = status.servers.iter().flat_map(|server| {
-        let unheard = server
-            .disks
-            .is_empty()
-            .then(|| vec![format!("s{}", server.server), UNKNOWN.to_owned()]);
+        let unheard = server.disks.is_empty().then(|| {
+            vec![
+                format!("s{}", server.server),
+                UNKNOWN.to_owned(),
+                UNKNOWN.to_owned(),
+                known(server.host.as_ref()),
+            ]
+        });
         server
             .disks
             .iter()
@@ -330,6 +335,7 @@ pub(super) fn disks_table(status: &Status, is_shown: fn(&Disk) -> bool) {
             "SERVER",
             "PATH",
             "DISK",
+            "HOST",
             "STATE",
             "FREE",
             "REPLICAS",

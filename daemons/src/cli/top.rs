@@ -35,10 +35,11 @@ pub(super) async fn run(common: &Common, by: By) -> Result<(), Fail> {
     let repeats = std::io::stdout().is_terminal() && !common.json;
     loop {
         let status = masters.status_with_mounts().await?;
-        let too_old =
-            || Fail::new(
+        let too_old = || {
+            Fail::new(
                 "the leader is too old to report load by user, job or volume: upgrade the masters",
-            );
+            )
+        };
         let busiest = status.busiest.as_ref().ok_or_else(too_old);
         if repeats {
             out::clear_screen();

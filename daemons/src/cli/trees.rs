@@ -88,10 +88,9 @@ fn text(what: &What) -> String {
             "skipped: deleted earlier; use --since '{}' to include it",
             date(removed_ns.cast_signed())
         ),
-        What::Taken { version } => format!(
-            "skipped: the path exists again; to replace it, undo {}",
-            shown(version)
-        ),
+        What::Taken { version } => {
+            format!("skipped: the path exists again; to replace it, undo {}", shown(version))
+        }
         What::Former { version } => format!(
             "skipped an earlier directory with this name; to restore its contents, undo {}",
             shown(version)
@@ -136,9 +135,9 @@ fn print(path: &Path, report: &Report, is_dry: bool, how: &str) {
     let verb = if is_dry { "would be" } else { verb };
     let rest = match report.routine {
         0 => String::new(),
-        left => format!(
-            "; use --all to include temporary files, such as journals ({left} skipped)"
-        ),
+        left => {
+            format!("; use --all to include temporary files, such as journals ({left} skipped)")
+        }
     };
     if report.failure.is_none() {
         say!("{path}: {} {names} ({size}) {verb} {how}{rest}", report.names);

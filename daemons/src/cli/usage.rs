@@ -1,6 +1,7 @@
 //! `mooseng quota` and `du`.
 
 use super::Common;
+use super::traps::QuotaChange;
 use mooseng_admin::machine::Sight;
 use mooseng_admin::usage::{self, Quota, Use};
 use mooseng_core::pb::RatesChange;
@@ -11,7 +12,7 @@ use std::path::PathBuf;
 
 #[derive(clap::Args)]
 pub(super) struct QuotaArgs {
-    /// Any path in the volume [default: list all quotas]
+    /// The volume, or any path in it [default: list all quotas]
     dir: Option<PathBuf>,
     /// Maximum amount of file data, such as 500G or 1.5T; `none` removes the limit
     #[arg(long, value_name = "SIZE", requires = "dir", allow_hyphen_values = true)]
@@ -73,6 +74,18 @@ fn limit(
 }
 
 impl QuotaArgs {
+    /// The flags that change a limit, with their values.
+    fn changes(&self) -> Vec<(&'static str, &str)> {
+        let all = [
+            ("bytes", &self.bytes),
+            ("inodes", &self.inodes),
+            ("calls", &self.calls),
+            ("read", &self.read),
+            ("write", &self.write),
+        ];
+        all.into_iter().filter_map(|(flag, value)| Some((flag, value.as_deref()?))).collect()
+    }
+
     /// The limits of load that the flags change, if any.
     fn rates(&self) -> Result<Option<RatesChange>, Fail> {
         let calls = |word: &str| units::count(word.trim().trim_end_matches("/s"));
@@ -98,12 +111,22 @@ pub(super) async fn quota(common: &Common, args: QuotaArgs) -> Result<(), Fail> 
     let all = match &args.dir {
         Some(dir) => {
             let volume = common.locator().resolve_volume(dir)?;
-            vec![match who {
+            let change = QuotaChange { dir, who, flags: args.changes() };
+            let before = match change.flags.is_empty() {
+                true => None,
+                false => Some(volume.current_quota(who).await?),
+            };
+
+            let quota = match who {
                 Some(Who(who)) => {
                     volume.owner_quota(mooseng_core::pb::OwnerLimit { who, bytes, inodes }).await?
                 }
                 None => volume.quota(bytes, inodes, rates).await?,
-            }]
+            };
+            if let Some(before) = before.filter(|before| before.is_inside) {
+                change.warn_of_enclosing_volume(common, &before);
+            }
+            vec![quota]
         }
         None => {
             let quotas = match common.locator().look(&common.connect()?).await? {

@@ -50,7 +50,8 @@ impl Progress for Bar<'_> {
     fn show_rate(&self, names: u64, bytes: u64) {
         let [name_rate, rate] =
             [names, bytes].map(|it| (it as f64 / self.bar.elapsed().as_secs_f64()) as u64);
-        self.bar.set_message(format!("{names} entries  {name_rate} entries/s  {}/s", out::size(rate)));
+        self.bar
+            .set_message(format!("{names} entries  {name_rate} entries/s  {}/s", out::size(rate)));
     }
 
     fn list(&self, word: &str, path: &Path, text: &str) {

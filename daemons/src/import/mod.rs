@@ -129,7 +129,9 @@ impl Source {
         let in_moosefs =
             is_asked.then(|| mounted.join(real.strip_prefix(&mount.point).unwrap_or(&real)));
         if args.exports.is_some() && !(is_asked && mount.is_whole) {
-            return Err(io::Error::other("--exports requires a source on a MooseFS mount (mfsmount)"));
+            return Err(io::Error::other(
+                "--exports requires a source on a MooseFS mount (mfsmount)",
+            ));
         } else if top.path.read_dir()?.next().transpose()?.is_none() && !args.r#move {
             return Err(io::Error::other("the source is empty: check that it is mounted"));
         }
@@ -192,11 +194,9 @@ fn open_ledger(args: &Args, source: &Source, target: &Path) -> Result<Ledger, Fa
                 .join("mooseng"),
         )
     };
-    let dir = args
-        .state
-        .clone()
-        .or_else(usual)
-        .ok_or_else(|| Fail::usage("this user has no home directory: specify a directory with --state"))?;
+    let dir = args.state.clone().or_else(usual).ok_or_else(|| {
+        Fail::usage("this user has no home directory: specify a directory with --state")
+    })?;
     let real = system().real(&dir);
     let is_in = |top| real.strip_prefix(top).is_ok_and(|rest| !source.excluded.covers(rest));
     if args.r#move && is_in(&*source.real) || args.delete && is_in(target) {
@@ -374,7 +374,9 @@ fn verdict(args: &Args, counts: &Counts) -> Result<(), Fail> {
     let Counts { failed, changed, conflicts, stopped, .. } = counts;
     Err(Fail::new(match stopped {
         Some(why) => {
-            format!("the import stopped: {why}; fix the problem, then run the same command to resume")
+            format!(
+                "the import stopped: {why}; fix the problem, then run the same command to resume"
+            )
         }
         None if *conflicts > 0 => format!(
             "{conflicts} entries changed in the target and were kept, and {} others need another \

@@ -91,12 +91,13 @@ fn read_exports(file: &Path) -> io::Result<Vec<(usize, exports::Line)>> {
     let read = std::fs::File::open(file)
         .and_then(|it| io::Read::read_to_end(&mut io::Read::take(it, 1 << 20), &mut bytes));
     if read.map_err(|it| named(it.to_string()))? == 1 << 20 {
-        return Err(named("the file is too large (1 MiB or more): specify the MooseFS master's mfsexports.cfg".to_owned()));
+        return Err(named(
+            "the file is too large (1 MiB or more): specify the MooseFS master's mfsexports.cfg"
+                .to_owned(),
+        ));
     }
     let wrong = |number, why| {
-        named(format!(
-            "cannot parse line {number}: {why}; correct it in a copy of the file"
-        ))
+        named(format!("cannot parse line {number}: {why}; correct it in a copy of the file"))
     };
     exports::parse(&bytes)
         .into_iter()
@@ -155,11 +156,9 @@ pub fn run(args: &Args, source: &Source, cluster: &Cluster, clock: &Clock) -> io
             .lock()
             .iter()
             .try_for_each(|(path, quota)| plan.add_quota(&source.top, path, quota))?;
-        plan.not_kept.extend(
-            lines
-                .is_none()
-                .then(|| "the exports: specify the MooseFS master's mfsexports.cfg with --exports".to_owned()),
-        );
+        plan.not_kept.extend(lines.is_none().then(|| {
+            "the exports: specify the MooseFS master's mfsexports.cfg with --exports".to_owned()
+        }));
         lines
             .into_iter()
             .flatten()
@@ -167,8 +166,12 @@ pub fn run(args: &Args, source: &Source, cluster: &Cluster, clock: &Clock) -> io
         plan.add_flags(top)?;
     }
     let may_split = linked > 0 && plan.volumes.keys().any(|path| !path.is_empty());
-    plan.not_kept.extend(may_split.then(|| format!("hard links that cross volumes, if there are \
-         any among the {linked} hard-linked entries; each one will be listed")));
+    plan.not_kept.extend(may_split.then(|| {
+        format!(
+            "hard links that cross volumes, if there are \
+         any among the {linked} hard-linked entries; each one will be listed"
+        )
+    }));
     plan.not_kept.push("ctimes, birth times and inode numbers".to_owned());
     let lacks_room = plan.needed_bytes > plan.free_bytes && !args.r#move;
     plan.warnings
@@ -187,8 +190,12 @@ pub fn trash_warning(args: &Args, source: &Source) -> io::Result<Option<String>>
         .filter_map(|it| it.0.parse::<u64>().ok())
         .max()
         .filter(|it| *it > 0);
-    Ok(longest.map(|it| format!("the source's trash retains moved data for up to {it} s: run \
-         `mfssettrashtime -r 0` on the source")))
+    Ok(longest.map(|it| {
+        format!(
+            "the source's trash retains moved data for up to {it} s: run \
+         `mfssettrashtime -r 0` on the source"
+        )
+    }))
 }
 
 impl Plan {
@@ -297,8 +304,12 @@ impl Plan {
         line: exports::Line,
     ) -> io::Result<()> {
         let lost = match line.path.as_ref().map(|it| it.strip_prefix(prefix)) {
-            None => vec!["the whole line, because the MooseNG trash needs no separate mount".to_owned()],
-            Some(_) if let Some(why) = line.refusal => vec![format!("the whole line, because {why}")],
+            None => {
+                vec!["the whole line, because the MooseNG trash needs no separate mount".to_owned()]
+            }
+            Some(_) if let Some(why) = line.refusal => {
+                vec![format!("the whole line, because {why}")]
+            }
             Some(Ok(path)) if source.excluded.covers(path) => {
                 vec!["the whole line, because its directory is excluded".to_owned()]
             }
@@ -324,7 +335,9 @@ impl Plan {
                 });
                 line.lost
             }
-            Some(_) => vec!["the whole line, because its path is not a directory in the source".to_owned()],
+            Some(_) => {
+                vec!["the whole line, because its path is not a directory in the source".to_owned()]
+            }
         };
         self.not_kept.extend(
             (!lost.is_empty())

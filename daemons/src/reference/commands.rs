@@ -21,6 +21,13 @@ fn describe(page: &mut Page, above: &[&str], command: &Command) {
         !arg.is_hide_set() && !is_inherited && !["help", "version"].contains(&arg.get_id().as_str())
     };
     page.list(command.get_arguments().filter(is_listed).map(item));
+    let aliases = Vec::from_iter(command.get_visible_aliases().map(|alias| format!("`{alias}`")));
+    if !aliases.is_empty() {
+        page.paragraph(&format!("Aliases: {}.", aliases.join(", ")));
+    }
+    if let Some(examples) = cli::help::examples(&words[1..].join(" ")) {
+        page.code("sh", examples);
+    }
     for below in command.get_subcommands().filter(|below| !below.is_hide_set()) {
         if below.get_name() != "help" {
             describe(page, &words, below);
@@ -42,6 +49,9 @@ fn item(arg: &Arg) -> String {
         None => help,
     };
     let mut text = format!("{short}`{arg}`: {help}");
+    for alias in arg.get_visible_aliases().unwrap_or_default() {
+        text += &format!(" [alias: --{alias}]");
+    }
     if arg.get_action().takes_values() {
         let values = arg.get_possible_values();
         let names: Vec<_> = values.iter().map(|value| value.get_name()).collect();
@@ -70,7 +80,7 @@ fn the_page_lists_the_commands_and_flags_of_the_programs() {
          command line or configuration, and 1 for any other failure.",
     );
     let programs = [
-        cli::Cli::command(),
+        cli::command(),
         master::Cli::command(),
         chunkserver::Cli::command(),
         mooseng_mount::Cli::command(),

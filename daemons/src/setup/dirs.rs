@@ -55,7 +55,9 @@ pub fn on_disk(typed: &Path, name: &str, may_be_on_root: bool) -> Result<PathBuf
         }
     }
     if rustix::fs::statvfs(&disk).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY)) {
-        return Err(refused("this disk is mounted read-only: check it, then remount it read-write"));
+        return Err(refused(
+            "this disk is mounted read-only: check it, then remount it read-write",
+        ));
     }
     check_way_to(&disk)?;
 
@@ -93,7 +95,9 @@ pub fn chunkserver_superblock(dirs: &[PathBuf]) -> Result<ChunkDiskSuperblock, F
         codec::read_file(&*disk, "superblock", codec::kind::CHUNK_DISK_SUPERBLOCK).ok()?
     };
     dirs.iter().find_map(read).ok_or_else(|| {
-        Fail::new("cannot read any of the chunkserver's disks: see `journalctl -u mooseng-chunkserver`")
+        Fail::new(
+            "cannot read any of the chunkserver's disks: see `journalctl -u mooseng-chunkserver`",
+        )
     })
 }
 
@@ -106,7 +110,12 @@ pub fn aside(dir: &Path) -> PathBuf {
 /// Renames such a directory, so that the machine can join again.
 pub fn set_aside(dir: &Path) -> Result<(), Fail> {
     let renamed = std::fs::rename(dir, aside(dir)).and_then(|()| sync_parent(dir));
-    renamed.map_err(|error| Fail::at(dir, format!("{error}; its daemon has left the cluster, so empty the directory manually")))
+    renamed.map_err(|error| {
+        Fail::at(
+            dir,
+            format!("{error}; its daemon has left the cluster, so empty the directory manually"),
+        )
+    })
 }
 
 /// Whether a daemon has its data in one of the directories.

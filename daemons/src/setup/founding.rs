@@ -51,5 +51,6 @@ pub async fn own_token(role: NodeRole) -> Result<JoinToken, Fail> {
         .connect()?
         .invite(InviteRequest { valid_ms, ..usual_invitation(role) })
         .await?;
-    JoinToken::from_word(&made.token).ok_or_else(|| Fail::new("the master returned a malformed join token"))
+    JoinToken::from_word(&made.token)
+        .ok_or_else(|| Fail::new("the master returned a malformed join token"))
 }

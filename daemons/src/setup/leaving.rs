@@ -71,7 +71,9 @@ fn mounts_to_remove(wanted: &Wanted, config: &Config) -> Result<Vec<fstab::Line>
     if let Some(own) = own {
         lines.retain(|line| cluster_of(line).is_none_or(|it| it == own.roster().cluster));
     } else if BTreeSet::from_iter(lines.iter().filter_map(cluster_of)).len() > 1 {
-        return Err(Fail::usage("this machine mounts several clusters: select one with --mount DIR"));
+        return Err(Fail::usage(
+            "this machine mounts several clusters: select one with --mount DIR",
+        ));
     }
     Ok(lines)
 }

@@ -47,7 +47,10 @@ impl Plan {
 
     fn add_new_mount(&mut self, wanted: &Wanted, dir: &Path) -> Result<(), Fail> {
         let refused = |why| {
-            Err(Fail::usage(format!("--mount {}: {why}; specify a different directory", dir.display())))
+            Err(Fail::usage(format!(
+                "--mount {}: {why}; specify a different directory",
+                dir.display()
+            )))
         };
         let table = fstab::read()?;
         let file = self.credential_file(wanted, dir, &fstab::own_lines(&table));

@@ -34,10 +34,15 @@ impl Ports {
         let listen = |port: &u16| {
             let listener =
                 TcpListener::bind(("::", *port)).or_else(|_| TcpListener::bind(("0.0.0.0", *port)));
-            listener.and_then(|it| it.set_nonblocking(true).map(|()| (*port, it))).map_err(|error| {
-                Fail::new(format!("the {} needs TCP port {port}: {error}; find the process that \
-                     is using it with `ss -ltnp`, and stop it", role.word()))
-            })
+            listener.and_then(|it| it.set_nonblocking(true).map(|()| (*port, it))).map_err(
+                |error| {
+                    Fail::new(format!(
+                        "the {} needs TCP port {port}: {error}; find the process that \
+                     is using it with `ss -ltnp`, and stop it",
+                        role.word()
+                    ))
+                },
+            )
         };
         ports.iter().map(listen).collect::<Result<_, _>>().map(Ports)
     }
@@ -63,9 +68,9 @@ pub async fn check(
     let mut open = reachable(masters).await;
     open.sort_by_key(|address| masters.iter().position(|it| it == address));
     if open.is_empty() {
-        open = reach("master", std::iter::once(masters.to_vec()))
-            .await
-            .map_err(|fail| Fail::new(format!("{fail}, or specify a different master with --masters")))?;
+        open = reach("master", std::iter::once(masters.to_vec())).await.map_err(|fail| {
+            Fail::new(format!("{fail}, or specify a different master with --masters"))
+        })?;
     }
     let numbers = Vec::from_iter(ports.0.iter().map(|(port, _)| *port));
     let reply = ask(&keeper(token, masters)?, &open, &numbers).await?;

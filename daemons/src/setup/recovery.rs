@@ -70,7 +70,9 @@ pub async fn own_address(cluster: &Locator) -> Result<String, Fail> {
         }
         if seam::now() > until {
             status?;
-            return Err(Fail::new("the master did not become the leader: see `journalctl -u mooseng-master`"));
+            return Err(Fail::new(
+                "the master did not become the leader: see `journalctl -u mooseng-master`",
+            ));
         }
         tokio::time::sleep(systemd::PAUSE * 5).await;
     }

@@ -205,8 +205,13 @@ fn missing(status: &Status) -> Vec<String> {
     let servers = match ((layout.data + layout.parity) as usize).checked_sub(active) {
         Some(1) => Some("one more chunkserver before files can be written".to_owned()),
         Some(lack @ 2..) => Some(format!("{lack} more chunkservers before files can be written")),
-        _ if layout.parity == 0 => Some("redundancy; if a disk fails, its files are lost".to_owned()),
-        Some(_) => Some("one more chunkserver, so that replicas can be rebuilt if a chunkserver fails".to_owned()),
+        _ if layout.parity == 0 => {
+            Some("redundancy; if a disk fails, its files are lost".to_owned())
+        }
+        Some(_) => Some(
+            "one more chunkserver, so that replicas can be rebuilt if a chunkserver fails"
+                .to_owned(),
+        ),
         None => None,
     };
     masters.map(str::to_owned).into_iter().chain(servers).collect()

@@ -109,7 +109,9 @@ impl fmt::Display for Step {
             Step::RemoveMount(line) => {
                 write!(f, "unmount {}, and remove it from {}", line.dir.display(), fstab::FILE)
             }
-            Step::Drain(server) => write!(f, "drain chunkserver s{server} and wait for the drain to finish"),
+            Step::Drain(server) => {
+                write!(f, "drain chunkserver s{server} and wait for the drain to finish")
+            }
             Step::Retire(role) => write!(f, "stop and disable {}", systemd::unit_of(*role)),
             Step::RemoveServer(server) => {
                 write!(f, "remove s{server} from the cluster once it is declared dead")
@@ -223,8 +225,7 @@ async fn add_disk(dir: &Path, cluster: &Locator) -> Result<(), Fail> {
     let until = seam::now() + systemd::PATIENCE;
     while credentials::of_daemon(&[dir.to_owned()]).is_none() {
         if seam::now() > until {
-            let why =
-                "the disk was added, but has no credential: see `journalctl -u \
+            let why = "the disk was added, but has no credential: see `journalctl -u \
                  mooseng-chunkserver`";
             return Err(Fail::at(dir, why));
         }

@@ -65,8 +65,9 @@ pub fn check_unit(role: NodeRole) -> Result<(), Fail> {
 pub fn lock() -> Result<File, Fail> {
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(RUN_DIR);
     let dir = made.and_then(|()| File::open(RUN_DIR)).map_err(|e| Fail::at(RUN_DIR.as_ref(), e))?;
-    dir.try_lock()
-        .map_err(|_| Fail::new("setup is already running on this machine: wait for it to finish"))?;
+    dir.try_lock().map_err(|_| {
+        Fail::new("setup is already running on this machine: wait for it to finish")
+    })?;
     Ok(dir)
 }
 

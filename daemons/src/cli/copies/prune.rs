@@ -111,9 +111,7 @@ fn tell(common: &Common, report: &Report, is_dry: bool) -> Result<(), Fail> {
     });
     let (kept, dropped, freed) = (kept.len(), dropped.len(), out::size(*freed_bytes));
     let text = match is_dry {
-        true => format!(
-            "would keep {kept} backups, delete {dropped}, and free about {freed}"
-        ),
+        true => format!("would keep {kept} backups, delete {dropped}, and free about {freed}"),
         false => format!("kept {kept} backups, deleted {dropped}, and freed {freed}"),
     };
     common.print(&value, &text);

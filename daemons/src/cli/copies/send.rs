@@ -45,10 +45,9 @@ pub(crate) struct Args {
 
 pub(crate) fn run(common: &Common, args: &Args) -> Result<(), Fail> {
     let rate = |text: &String| {
-        units::bytes(text)
-            .ok_or_else(|| Fail::usage(format!(
-                "--limit: `{text}` is not a valid rate: use a value such as 10M"
-            )))
+        units::bytes(text).ok_or_else(|| {
+            Fail::usage(format!("--limit: `{text}` is not a valid rate: use a value such as 10M"))
+        })
     };
     let bytes_per_second = args.limit.as_ref().map(rate).transpose()?.filter(|rate| *rate > 0);
     let age_max_ms = units::time_ms(&args.alert_after).filter(|ms| *ms > 0).ok_or_else(|| {

@@ -8,6 +8,7 @@ use mooseng_core::seam::Mutex;
 use mooseng_offsite::Entry;
 use mooseng_offsite::receive::target::Cluster;
 use mooseng_process::fail::Fail;
+use mooseng_process::out::shell_word;
 use mooseng_process::{out, say};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -191,15 +192,6 @@ async fn apply(target: &Target, own: &pb::VolumeSettings) -> Result<(), Fail> {
     Ok(())
 }
 
-/// A word that a shell takes as it is.
-fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-:,+@=".contains(c);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', "'\\''")),
-    }
-}
-
 fn export_command(export: &pb::ExportRow, dir: &Path) -> String {
     let grant = export.grant.unwrap_or_default();
     let is_ordinary = !export.sends && !export.manages;
@@ -210,9 +202,9 @@ fn export_command(export: &pb::ExportRow, dir: &Path) -> String {
         (is_ordinary && !grant.squash && grant.all_as.is_none()).then(|| "--root".to_owned()),
         grant.all_as.map(|owner| format!("--all-as {}:{}", owner.uid, owner.gid)),
         export.key.is_empty().then(|| "--open".to_owned()),
-        (!export.from.is_empty()).then(|| format!("--from {}", quoted(&export.from.join(",")))),
+        (!export.from.is_empty()).then(|| format!("--from {}", shell_word(&export.from.join(",")))),
     ];
-    let (name, dir) = (quoted(&export.name), quoted(&dir.to_string_lossy()));
+    let (name, dir) = (shell_word(&export.name), shell_word(&dir.to_string_lossy()));
     let command = format!("mooseng export create {name} --volume {dir}");
     Vec::from_iter([command].into_iter().chain(flags.into_iter().flatten())).join(" ")
 }
@@ -224,11 +216,11 @@ fn access_key_command(key: &pb::AccessKeyRow) -> String {
         prefix => format!("{}/{prefix}*", limit.bucket),
     };
     let flags = [
-        (!limit.bucket.is_empty()).then(|| format!(" --bucket {}", quoted(&place))),
+        (!limit.bucket.is_empty()).then(|| format!(" --bucket {}", shell_word(&place))),
         limit.read_only.then(|| " --ro".to_owned()),
     ];
     let flags = String::from_iter(flags.into_iter().flatten());
-    format!("mooseng s3 key create {}{flags}  # was {}", quoted(&key.export), key.id)
+    format!("mooseng s3 key create {}{flags}  # was {}", shell_word(&key.export), key.id)
 }
 
 impl Report {

@@ -78,7 +78,10 @@ fn owner(text: &str) -> Result<(u32, u32), String> {
         text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
     let (uid, own) = units::user(user).map_err(|it| it.to_string())?;
     let gid = group.map(units::group).transpose().map_err(|it| it.to_string())?.or(own);
-    Ok((uid, gid.ok_or(format!("cannot find the group of user {uid} on this machine: specify UID:GID"))?))
+    Ok((
+        uid,
+        gid.ok_or(format!("cannot find the group of user {uid} on this machine: specify UID:GID"))?,
+    ))
 }
 
 fn line(words: &[&[u8]]) -> Result<Line, String> {
@@ -102,9 +105,9 @@ fn line(words: &[&[u8]]) -> Result<Line, String> {
         is_in_comment |= option.starts_with('#') || option.contains(" #");
         match option.split_once('=').unwrap_or((option, "")) {
             _ if option.starts_with('#') => {}
-            (name, _) if name.contains(' ') && !follows_comment => {
-                lost.push(format!("option number {nth}, which MooseFS ignores because it contains a space"))
-            }
+            (name, _) if name.contains(' ') && !follows_comment => lost.push(format!(
+                "option number {nth}, which MooseFS ignores because it contains a space"
+            )),
             ("password", _) => rights.has_password = true,
             ("disable", _) => refusal = Some("it disables operations"),
             (_, value) if value.contains(' ') => {

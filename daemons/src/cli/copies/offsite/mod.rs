@@ -126,8 +126,7 @@ async fn remove(common: &Common, name: &str) -> Result<(), Fail> {
     let files = Files::of(name)?;
     systemd::check_machine()?;
     if !files.settings().exists() {
-        let why =
-            "no such backup job on this machine: see `systemctl list-timers 'mooseng-*'`";
+        let why = "no such backup job on this machine: see `systemctl list-timers 'mooseng-*'`";
         return Err(Fail::at(&files.settings(), why));
     }
 
@@ -138,11 +137,10 @@ async fn remove(common: &Common, name: &str) -> Result<(), Fail> {
     files.remove()?;
     systemd::control(&["daemon-reload"]).await?;
 
-    let mut text =
-        format!(
-            "removed the timers for {name}; its encryption key remains in {}",
-            files.key().display()
-        );
+    let mut text = format!(
+        "removed the timers for {name}; its encryption key remains in {}",
+        files.key().display()
+    );
     if was_sender {
         text += &format!(
             "\nto retire this backup permanently, also run `mooseng export remove {}` and delete \

@@ -69,9 +69,11 @@ pub fn export_name(name: &str) -> String {
 
 impl Args {
     fn time_ms(flag: &str, text: &str) -> Result<u64, Fail> {
-        let bad = || Fail::usage(format!(
-            "{flag}: `{text}` is not a valid duration: use a value such as 30m, 6h or 1d"
-        ));
+        let bad = || {
+            Fail::usage(format!(
+                "{flag}: `{text}` is not a valid duration: use a value such as 30m, 6h or 1d"
+            ))
+        };
         units::time_ms(text).filter(|ms| *ms >= 1000).ok_or_else(bad)
     }
 
@@ -83,9 +85,11 @@ impl Args {
         };
         let mut flags = format!("--alert-after {alert_ms}ms");
         if let Some(text) = &self.limit {
-            let bad = || Fail::usage(format!(
-                "--limit: `{text}` is not a valid rate: use a value such as 10M"
-            ));
+            let bad = || {
+                Fail::usage(format!(
+                    "--limit: `{text}` is not a valid rate: use a value such as 10M"
+                ))
+            };
             flags += &format!(" --limit {}", units::bytes(text).ok_or_else(bad)?);
         }
         Ok(flags)
@@ -169,8 +173,7 @@ pub async fn run(common: &Common, args: &Args) -> Result<(), Fail> {
 
     let first = if args.volume.is_some() { Job::Send } else { Job::Prune };
     run_now(common, &first.unit(name, "service"))?;
-    let mut text =
-        format!("set up {name}, and its first run succeeded: {}", enabled.join(", "));
+    let mut text = format!("set up {name}, and its first run succeeded: {}", enabled.join(", "));
     if retention.is_empty() {
         text += "\nold backups will not be pruned; add a retention flag such as --daily 14, here \
             or on another machine";
@@ -284,9 +287,9 @@ fn take_over(common: &Common, files: &Files, store: &Outside, flags: &str) -> Re
 
     match send.status().map_err(|error| Fail::at(&program, error))?.success() {
         true => Ok(()),
-        false => Err(Fail::new(
-            "the first backup failed: fix the error above and run the command again",
-        )),
+        false => {
+            Err(Fail::new("the first backup failed: fix the error above and run the command again"))
+        }
     }
 }
 
