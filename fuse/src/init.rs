@@ -65,9 +65,9 @@ pub(crate) fn negotiate(config: &mut KernelConfig, chosen: Chosen) -> Granted {
     for flag in WANTED.into_iter().chain(chosen) {
         match config.add_capabilities(flag) {
             Ok(()) => granted |= flag,
-            Err(_) => tracing::info!(
-                "this kernel does not support {flag:?}; the mount works without it"
-            ),
+            Err(_) => {
+                tracing::info!("this kernel does not support {flag:?}; the mount works without it")
+            }
         }
     }
     // fuser does not tell whether the kernel offers a flag without a name: it accepts the flag, and

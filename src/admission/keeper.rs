@@ -554,7 +554,10 @@ fn not_vouched(errors: &[CallError], asked: usize) -> NotAdmitted {
             "cannot reach a quorum of the masters listed in the credential ({}); start them; if \
              they have moved, specify the new address of one of them; if they were restored, set \
              `survivor`; if they were replaced, get a new join token or credential",
-            last.map_or("masters with other identity keys respond".to_owned(), CallError::to_string)
+            last.map_or(
+                "masters with other identity keys respond".to_owned(),
+                CallError::to_string
+            )
         )),
     }
 }

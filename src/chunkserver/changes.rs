@@ -106,10 +106,7 @@ async fn record(shared: &Shared, list: &DiskList, without: Option<Uuid>) -> Resu
 
 /// The list of disks, for one change at a time.
 fn begin(shared: &Shared) -> Result<tokio::sync::MutexGuard<'_, DiskList>, &'static str> {
-    shared
-        .list
-        .try_lock()
-        .map_err(|_| "another disk change is in progress: run the command again")
+    shared.list.try_lock().map_err(|_| "another disk change is in progress: run the command again")
 }
 
 async fn add(shared: &Arc<Shared>, path: &str, kind: &str) -> Result<(), String> {
@@ -154,7 +151,8 @@ async fn add(shared: &Arc<Shared>, path: &str, kind: &str) -> Result<(), String>
     if let Some((unfit, dir)) = shared.config.unfit.map(|it| (it, path.to_owned())) {
         let vetted = seam::blocking(move || unfit(Path::new(&dir)));
         let why = tokio::time::timeout(shared.limits.disk_silence_max, vetted).await;
-        why.map_err(|_| format!("{path} is not responding: check the disk"))?.map_or(Ok(()), Err)?;
+        why.map_err(|_| format!("{path} is not responding: check the disk"))?
+            .map_or(Ok(()), Err)?;
     }
     let claimed = opener.claim_in_time(Path::new(path), &shared.limits).await;
     let disk = claimed.map_err(|other| other.error.to_string())?;

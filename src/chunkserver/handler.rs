@@ -134,9 +134,8 @@ fn check_addressee(shared: &Shared, question: &pb::AppendRequest) -> Result<(), 
     let own = shared.known().server.map_or(0, |own| own.0);
     if guard!(SERVER_IDENTIFIED_BY_ADDRESS, server != 0 && server != own) {
         mark!("chunkserver: append to another server's replica refused");
-        let what = format!(
-            "the request is for chunkserver {server}, but this is chunkserver {own}"
-        );
+        let what =
+            format!("the request is for chunkserver {server}, but this is chunkserver {own}");
         return Err(Refusal::new(RefusalCode::WrongNode, what));
     }
     if incarnation != 0 && incarnation != shared.incarnation.0 {

@@ -74,9 +74,7 @@ pub enum Error {
     Late,
     #[error("the chunkservers that store the object are not responding: see `mooseng status`")]
     Unreachable,
-    #[error(
-        "the volume reached its rate limit (see `mooseng quota`): reduce your request rate"
-    )]
+    #[error("the volume reached its rate limit (see `mooseng quota`): reduce your request rate")]
     Limited,
     #[error("{0}")]
     Failed(Errno),

@@ -107,10 +107,9 @@ pub fn parse(bucket: &str, document: &str) -> Parsed<PublicPolicy> {
 }
 
 fn fields<'a>(value: &'a Value, known: &[&str]) -> Parsed<&'a Map<String, Value>> {
-    let all =
-        value.as_object().ok_or_else(|| malformed(
-            "the policy has a value that must be a JSON object but is not",
-        ))?;
+    let all = value
+        .as_object()
+        .ok_or_else(|| malformed("the policy has a value that must be a JSON object but is not"))?;
     match all.keys().find(|name| !known.contains(&name.as_str())) {
         Some(name) => Err(unsupported("the element", name)),
         None => Ok(all),

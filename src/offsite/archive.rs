@@ -250,8 +250,7 @@ impl Archive {
             copies.losses.iter().any(is_it)
         };
         if copies.latest.is_none() && has(Unsealed::OtherKey) {
-            let text =
-                "the repository uses a different encryption key: specify the key that its backups \
+            let text = "the repository uses a different encryption key: specify the key that its backups \
                  were created with";
             return Err(Error::Refused(text.to_owned()));
         }

@@ -273,9 +273,9 @@ impl Objects {
                 mark!("object exists already");
                 Ok(())
             }
-            Err(Failure::Missing) => Err(Error::Store(format!(
-                "write {name}: the repository no longer exists"
-            ))),
+            Err(Failure::Missing) => {
+                Err(Error::Store(format!("write {name}: the repository no longer exists")))
+            }
             Err(why) => Err(failed("write", name, why)),
         }
     }

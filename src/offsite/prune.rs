@@ -52,7 +52,8 @@ pub struct Report {
 fn overtaken() -> Error {
     Error::Refused(
         "another `mooseng prune` ran at the same time and superseded this one: run the command \
-         again".to_owned(),
+         again"
+            .to_owned(),
     )
 }
 

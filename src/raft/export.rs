@@ -66,7 +66,8 @@ pub fn state_before(
     while index + 1 < before {
         let next = LogIndex(index + 1);
         let stored = wal.read(next, LogIndex(next.0 + 1), usize::MAX)?.pop();
-        let stored = stored.ok_or(ExportError::Malformed(format!("log entry {next} is missing")))?;
+        let stored =
+            stored.ok_or(ExportError::Malformed(format!("log entry {next} is missing")))?;
         let entry = entry_from_bytes(id_from_wal(stored.id), stored.payload);
         let entry = entry.map_err(ExportError::Malformed)?;
 

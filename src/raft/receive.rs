@@ -149,12 +149,10 @@ impl Core {
         rules::check(peer, self.shared.rules())?;
         let mine = envelope.to == self.node.0 && envelope.to_incarnation == self.incarnation.0;
         if guard!(EPOCHS_EXCHANGE_ENTRIES, !mine) {
-            let why =
-                format!(
-                    "the request is for master {}, but this is master {}",
-                    envelope.to,
-                    self.node.0
-                );
+            let why = format!(
+                "the request is for master {}, but this is master {}",
+                envelope.to, self.node.0
+            );
             return Err(Refusal::new(RefusalCode::WrongNode, why));
         }
         let members = self.raft.metrics().borrow().membership_config.clone();

@@ -22,10 +22,9 @@ pub fn tree(source: &Path, target: &Path) -> io::Result<Report> {
         let rest = match has_stopped {
             _ if stat(target).is_err() => format!("{to} was not created"),
             true => format!("remove {to} before you try again"),
-            false => format!(
-                "{to} is complete except for {} of its entries",
-                report.errors().count()
-            ),
+            false => {
+                format!("{to} is complete except for {} of its entries", report.errors().count())
+            }
         };
         io::Error::other(format!("cannot clone {}: {error}; {rest}", at.display()))
     });
@@ -55,9 +54,7 @@ fn vet(source: &Path, target: &Path) -> io::Result<Stat> {
         )));
     }
     if system().is_inside(dir, &found).map_err(|error| named(dir, error))? {
-        return Err(io::Error::other(format!(
-            "{to} is inside {from}; specify a path outside it"
-        )));
+        return Err(io::Error::other(format!("{to} is inside {from}; specify a path outside it")));
     }
     Ok(found)
 }

@@ -181,12 +181,10 @@ impl Report {
         }
         let (error, rest) = match has_stopped {
             true => (self.errors().next_back(), "you can run the command again".to_owned()),
-            false => {
-                (self.errors().next(), format!(
-                    "all but {} of the entries were restored",
-                    self.errors().count()
-                ))
-            }
+            false => (
+                self.errors().next(),
+                format!("all but {} of the entries were restored", self.errors().count()),
+            ),
         };
         let failure = error.map(|(at, error)| {
             io::Error::other(format!("cannot undo {}: {error}; {rest}", at.display()))

@@ -138,7 +138,9 @@ fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result
     let was = stat(&last.entry)?;
     plan.has_found = true;
     if last.is_dir {
-        return Err(io::Error::other("it was a directory but no longer is; move it out of the way"));
+        return Err(io::Error::other(
+            "it was a directory but no longer is; move it out of the way",
+        ));
     }
     let version = short(&last.entry)?;
     let at = short(path)?;

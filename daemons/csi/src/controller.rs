@@ -32,9 +32,11 @@ impl CapacityRange {
     /// The quota for this size, bytes; 0 for none.
     fn quota(self) -> Result<u64> {
         let bytes = if self.required_bytes == 0 { self.limit_bytes } else { self.required_bytes };
-        let wrong = || Status::invalid_argument(
-            "the requested size is negative or exceeds the requested limit",
-        );
+        let wrong = || {
+            Status::invalid_argument(
+                "the requested size is negative or exceeds the requested limit",
+            )
+        };
         bytes.try_into().ok().filter(|_| self.has(bytes)).ok_or_else(wrong)
     }
 
@@ -84,7 +86,9 @@ async fn wanted(
                 claims.find(&id).await?.as_ref().and_then(viewed).unwrap_or((id, String::new()));
             claims.at(&id)?.as_source(&snapshot)
         }
-        Some(None) => return Err(Status::invalid_argument("the request does not specify a volume")),
+        Some(None) => {
+            return Err(Status::invalid_argument("the request does not specify a volume"));
+        }
         None => masters::NewVolume::default(),
     };
     let bytes = request.capacity_range.unwrap_or_default().quota()?;
@@ -157,9 +161,7 @@ impl Controller {
         if let Some(why) = problem {
             // After a final error Kubernetes does not ask for the removal.
             target.volume(Some(Kind::Remove(masters::EmptyRow {})), 0).await?;
-            return Err(Status::failed_precondition(format!(
-                "the clone failed: {why}"
-            )));
+            return Err(Status::failed_precondition(format!("the clone failed: {why}")));
         } else if matches!(stage, VolumeStage::Filling | VolumeStage::Removing) {
             return Err(Status::aborted(format!(
                 "the clone is in progress ({used_inodes} files so far)"

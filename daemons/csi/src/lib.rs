@@ -199,9 +199,10 @@ fn path_of(socket: PathBuf) -> PathBuf {
 }
 
 fn unusable(socket: &Path, error: &std::io::Error) -> Fail {
-    Fail::at(socket, format!(
-        "cannot listen: {error}; specify a socket path in a writable directory"
-    ))
+    Fail::at(
+        socket,
+        format!("cannot listen: {error}; specify a socket path in a writable directory"),
+    )
 }
 
 async fn serve(routes: Routes, path: &Path, mut stop: Stop) -> Result<(), Fail> {

@@ -165,12 +165,12 @@ impl Parent {
                 outcome(&ours)
             });
             is_done &= taken
-                .inspect_err(
-                    |error| tracing::warn!(
+                .inspect_err(|error| {
+                    tracing::warn!(
                         %error,
                         "cannot take over a mount yet; its old process keeps serving it"
-                    ),
-                )
+                    )
+                })
                 .is_ok();
         }
         is_done

@@ -211,9 +211,8 @@ impl Node {
             || staged.is_read_only;
         let group = &capability.mount()?.volume_mount_group;
         if !group.is_empty() && !is_read_only {
-            let wrong = |_| Status::invalid_argument(format!(
-                "the group {group:?} is not a numeric ID"
-            ));
+            let wrong =
+                |_| Status::invalid_argument(format!("the group {group:?} is not a numeric ID"));
             group::open_to(&staged.point, group.parse().map_err(wrong)?, says(GROUP_OF_FILES))
                 .map_err(failed(&staged.point))?;
         }

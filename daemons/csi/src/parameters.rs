@@ -62,8 +62,9 @@ impl Parameters {
         match name {
             "class" => value.clone_into(&mut volume.class),
             "owner" => {
-                volume.owner =
-                    Some(units::owner(value).map_err(|_| "specify UID:GID, such as \"1000:1000\"")?)
+                volume.owner = Some(
+                    units::owner(value).map_err(|_| "specify UID:GID, such as \"1000:1000\"")?,
+                )
             }
             "mode" => {
                 let mode = u32::from_str_radix(value.trim_start_matches("0o"), 8).ok();

@@ -59,7 +59,8 @@ impl Controller {
         // With one nonce for all calls, a repeated one finds its snapshot.
         let new = Kind::Take(SnapshotRow { name: name.into(), nonce: 1, ..Default::default() });
         let taken = claims.at(volume)?.change_snapshot(new).await?;
-        let taken = taken.ok_or_else(|| Status::aborted("the snapshot was deleted concurrently"))?;
+        let taken =
+            taken.ok_or_else(|| Status::aborted("the snapshot was deleted concurrently"))?;
         Ok(CreateSnapshotResponse { snapshot: Some(shown(volume, &taken)) })
     }
 
@@ -89,10 +90,9 @@ impl Controller {
         let ListSnapshotsRequest { max_entries, starting_token, source_volume_id, snapshot_id } =
             request;
         let from = if starting_token.is_empty() { Ok(0) } else { starting_token.parse() };
-        let from: u64 =
-            from.map_err(|_| Status::aborted(
-                "invalid starting token: list again from the beginning",
-            ))?;
+        let from: u64 = from.map_err(|_| {
+            Status::aborted("invalid starting token: list again from the beginning")
+        })?;
         let claims = self.0.claims().await?;
         let (of, name) = snapshot_id.rsplit_once(SNAPSHOTS).unwrap_or((&source_volume_id, ""));
         let volumes = match of {

@@ -30,8 +30,8 @@ fn reach(dir: &Path) -> Result<(PathBuf, Greeted, UnixStream), Fail> {
     let entry = mountinfo::at(&point)
         .map_err(|e| Fail::at(dir, e))?
         .filter(|it| it.kind == KIND && it.is_whole);
-    let entry =
-        entry.ok_or_else(|| Fail::at(dir, "MooseNG is not mounted there: specify a mount point"))?;
+    let entry = entry
+        .ok_or_else(|| Fail::at(dir, "MooseNG is not mounted there: specify a mount point"))?;
     let (greeted, stream) = Greeted::by(&entry.device).map_err(|e| {
         Fail::at(dir, format!(
             "cannot reach the mount process: {e}; if an upgrade is in progress, wait for it; if \
@@ -84,8 +84,8 @@ impl Predecessor {
     pub(super) fn crashed() -> Result<Predecessor, Fail> {
         let received =
             io::stdin().as_fd().try_clone_to_owned().and_then(|it| Greeted::receive(&it.into()));
-        let mut greeted =
-            received.map_err(|e| Fail::new(format!("no mount was passed on standard input: {e}")))?;
+        let mut greeted = received
+            .map_err(|e| Fail::new(format!("no mount was passed on standard input: {e}")))?;
         greeted.greeting.nonce = 0;
         Ok(Predecessor { greeted, kind: Kind::Crashed })
     }
@@ -118,9 +118,10 @@ impl Predecessor {
         socket::send(&stream, &request).map_err(failed)?;
         let reply = socket::receive::<TakeoverReply>(&stream);
         let reply = reply.map_err(|e| {
-            Fail::at(&config.dir, format!(
-                "the mount process exited, or another process is taking over: {e}"
-            ))
+            Fail::at(
+                &config.dir,
+                format!("the mount process exited, or another process is taking over: {e}"),
+            )
         })?;
         let refused = || {
             Fail::at(

@@ -59,13 +59,14 @@ impl Client {
         match self.command(Call::Snapshot(request)).await {
             Ok(pb::AdminAnswer { answer: Some(Answer::Snapshots(reply)), .. }) => Ok(reply),
             Ok(refusal) => Err(refusal.message),
-            Err(Errno::EACCES | Errno::EPERM) => Err(
-                "this credential is not allowed to take snapshots: create one that is with \
-                 `mooseng export create NAME --volume DIR --send`".to_owned(),
-            ),
-            Err(errno) => Err(format!(
-                "the masters are not responding ({errno}): see `mooseng status`"
-            )),
+            Err(Errno::EACCES | Errno::EPERM) => {
+                Err("this credential is not allowed to take snapshots: create one that is with \
+                 `mooseng export create NAME --volume DIR --send`"
+                    .to_owned())
+            }
+            Err(errno) => {
+                Err(format!("the masters are not responding ({errno}): see `mooseng status`"))
+            }
         }
     }
 

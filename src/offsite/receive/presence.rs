@@ -115,10 +115,9 @@ pub(super) fn check_present(entry: &Entry, place: &Path) -> Result<(), String> {
     };
     let wanted = super::attributes::wanted_xattrs(entry);
     match wanted.keys().filter(|name| name.starts_with(b"user.")).find(is_absent) {
-        Some(name) => Err(format!(
-            "the target file is missing the attribute {}",
-            name.escape_ascii()
-        )),
+        Some(name) => {
+            Err(format!("the target file is missing the attribute {}", name.escape_ascii()))
+        }
         None => Ok(()),
     }
 }

@@ -599,9 +599,8 @@ impl<T: FnMut(&Path, &str)> Target<T> {
         let place = self.dir.below(&self.journal.unfinished_name(entry.id));
         let reopen = || {
             let file = system().open(&place, Purpose::Update)?;
-            let replaced = || io::Error::other(
-                "its temporary file was replaced during the restore",
-            );
+            let replaced =
+                || io::Error::other("its temporary file was replaced during the restore");
             is_own_file(&file.stat()?).then_some(file).ok_or_else(replaced)
         };
 

@@ -101,7 +101,8 @@ impl<'a, 'b> Run<'a, 'b> {
         let mut result = client.changes(query).await.map_err(|errno| {
             Error::Refused(match errno {
                 Errno::ESTALE => "the snapshot was deleted while it was being sent: run the \
-                    command again".to_owned(),
+                    command again"
+                    .to_owned(),
                 _ => format!(
                     "cannot get the list of changes from the masters ({errno}): see `mooseng \
                      status`, then run the command again"

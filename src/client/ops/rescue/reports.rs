@@ -61,11 +61,10 @@ impl Reports {
 
     pub(super) fn rescued(&self, number: u64, dir: Path, is_partial: bool) {
         if let Some(report) = self.0.lock().named.get_mut(&number).filter(|_| is_partial) {
-            report.cause +=
-                &format!(
-                    "; the rescued file's name ends in {PARTIAL}, and it contains only the unsaved \
+            report.cause += &format!(
+                "; the rescued file's name ends in {PARTIAL}, and it contains only the unsaved \
                      data"
-                );
+            );
         }
         self.settle(number, UnsavedFate::Rescued, dir.to_string());
 
