@@ -7,10 +7,10 @@ spec:
   fsGroupPolicy: File
 {{- $class := .Values.storageClass }}
 {{- if $class.name }}
-{{- /* Kubernetes would refuse the change only when the upgrade is half done. */}}
+{{- /* Fail early: Kubernetes would only reject the change halfway through the upgrade. */}}
 {{- with lookup "storage.k8s.io/v1" "StorageClass" "" $class.name }}
 {{- if ne (list (.parameters | default dict) .reclaimPolicy | toJson) (list ($class.parameters | default dict) $class.reclaimPolicy | toJson) }}
-{{- fail (printf "a StorageClass cannot change: run `kubectl delete storageclass %s`, and upgrade again; its claims stay" $class.name) }}
+{{- fail (printf "a StorageClass cannot be modified: run `kubectl delete storageclass %s` and upgrade again; existing claims are not affected" $class.name) }}
 {{- end }}
 {{- end }}
 ---

@@ -20,7 +20,7 @@ spec:
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
       nodeSelector: {{ toJson .Values.controller.nodeSelector }}
       tolerations: {{ toJson .Values.controller.tolerations }}
-      # The file of a Secret belongs to root.
+      # Files mounted from a Secret are owned by root.
       securityContext: {runAsUser: 0, seccompProfile: {type: RuntimeDefault}}
       volumes:
         - {name: socket, emptyDir: {}}
@@ -33,7 +33,7 @@ spec:
           args: [--name={{ .Values.driverName }}, --socket=/csi/csi.sock, --credential=/etc/mooseng/credential]
           securityContext: {{ $confined }}
           resources: {{ toJson .Values.controller.resources }}
-          # The Secret hides the image's mooseng.toml, which names a master on 127.0.0.1.
+          # The Secret hides the image's mooseng.toml, which points to a master on 127.0.0.1.
           volumeMounts: [{name: socket, mountPath: /csi}, {name: config, mountPath: /etc/mooseng}]
         {{- range $name, $image := omit .Values.sidecars "registrar" }}
         {{- if or (ne $name "snapshotter") ($.Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1") }}
@@ -43,13 +43,13 @@ spec:
             - --csi-address=/csi/csi.sock
             - --leader-election
             - --timeout=60s
-            # A long restore answers ABORTED until it is complete.
+            # A long restore returns ABORTED until it is complete.
             - --retry-interval-max=10s
             {{- if eq $name "provisioner" }}
-            # The masters then know each volume by the name of its claim.
+            # Lets the masters record the name of each volume's claim.
             - --extra-create-metadata
             {{- else if eq $name "resizer" }}
-            # A volume grows while it is in use, so the resizer need not watch all pods.
+            # Volumes can be expanded while in use, so the resizer need not watch all pods.
             - --handle-volume-inuse-error=false
             {{- end }}
           securityContext: {{ $confined }}

@@ -19,7 +19,7 @@ metadata:
 spec:
   selector:
     matchLabels: {{ $labels }}
-  # The alerts know the daemons by this name of their job.
+  # The alert rules select their targets by this job name.
   jobLabel: app.kubernetes.io/name
   endpoints: [{port: metrics}]
 {{- end }}

@@ -63,7 +63,7 @@ spec:
             {{- with $cache }}
             - {name: cache, mountPath: {{ quote . }}}
             {{- end }}
-            # This volume also hides the image's mooseng.toml, which names a master on 127.0.0.1.
+            # This volume also hides the image's mooseng.toml, which points to a master on 127.0.0.1.
             - {name: config, mountPath: /etc/mooseng}
           command: [mooseng, csi, {{ $role }}]
           {{- if eq $role "node" }}
@@ -85,7 +85,7 @@ spec:
         - name: registrar
           image: {{ $.Values.sidecars.registrar }}
           args: [--csi-address=/csi/csi.sock, --kubelet-registration-path={{ $plugin }}/csi.sock]
-          # SELinux keeps other containers away from the socket of a privileged one.
+          # SELinux blocks unprivileged containers from a privileged container's socket.
           securityContext: {privileged: true}
           resources: {{ toJson $.Values.node.resources }}
           volumeMounts: [{name: plugin, mountPath: /csi}, {name: registry, mountPath: /registration}]

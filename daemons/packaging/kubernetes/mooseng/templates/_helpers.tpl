@@ -1,17 +1,17 @@
-{{/* The labels of the pods of one role. The argument is a list of the root and the role. */}}
+{{/* Pod labels for one role. Takes a list of the root context and the role. */}}
 {{- define "mooseng.labels" -}}
 {app.kubernetes.io/name: mooseng, app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}, app.kubernetes.io/component: {{ last . }}}
 {{- end }}
 
-{{/* The DNS name of all pods of one role, with the same argument. */}}
+{{/* The DNS name that resolves to all pods of one role. Takes the same argument. */}}
 {{- define "mooseng.domain" -}}
 {{- $root := first . -}}
 {{ $root.Release.Name }}-{{ last . }}.{{ $root.Release.Namespace }}.svc.{{ $root.Values.clusterDomain }}
 {{- end }}
 
 {{/*
-The values that version 0.4.0 lacks, as JSON. `helm upgrade --reuse-values` leaves out the defaults of values.yaml,
-so those that are not empty stand here again.
+The values added after version 0.4.0, as JSON. `helm upgrade --reuse-values` ignores the defaults in values.yaml,
+so the non-empty defaults are repeated here.
 */}}
 {{- define "mooseng.newer" -}}
 {{- $defaults := dict "zoneLabel" "" "recovery" dict "monitoring" dict
@@ -41,14 +41,14 @@ securityContext:
 - {name: tmp, emptyDir: {}}
 {{- end }}
 
-{{/* The volume with a credential that the steward publishes, for a list of the root and the credential's name. */}}
+{{/* The volume with a credential that the steward publishes. Takes a list of the root context and the credential name. */}}
 {{- define "mooseng.credential" -}}
 {name: credential, secret: {secretName: {{ (first .).Release.Name }}-{{ last . }}, items: [{key: credential, path: credential}]}}
 {{- end }}
 
 {{/*
-The fields that all containers share, for a list of the root and further volumes with their paths. A container can go
-on with the list `env`.
+The fields that all containers share. Takes a list of the root context and a dict of extra volumes with their paths.
+`env` comes last, so that a container can append to it.
 */}}
 {{- define "mooseng.container" -}}
 {{- $paths := last . }}
@@ -71,7 +71,7 @@ env:
   - {name: RELEASE, value: {{ .Release.Name | quote }}}
   - {name: MASTERS, value: {{ include "mooseng.domain" (list . "master") }}}
   - {name: MOOSENG_CREDENTIALS, value: /tmp/credentials}
-  # The kubelet may open the files of a claim to the pod's fsGroup.
+  # The kubelet may make a claim's files readable by the pod's fsGroup.
   - {name: MOOSENG_CLUSTER__READABLE_CREDENTIALS, value: "true"}
 {{- end }}
 {{- end }}

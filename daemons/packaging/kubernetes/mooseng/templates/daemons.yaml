@@ -10,18 +10,18 @@
 {{- $dirs := list "/var/lib/mooseng" }}
 {{- range rest $disks }}
 {{- if or (hasKey $paths .name) (has .name (list "config" "tmp")) }}
-{{- fail (printf "chunkserver.extraDisks: the name %s is taken, so choose another one" .name) }}
+{{- fail (printf "chunkserver.extraDisks: the name %s is already in use; choose a different name" .name) }}
 {{- end }}
 {{- $_ := set $paths .name (printf "/disks/%s" .name) }}
 {{- $dirs = append $dirs (get $paths .name) }}
 {{- end }}
-{{- /* A StatefulSet keeps the templates of its claims for ever, so the steward raises the sizes of the claims. */}}
+{{- /* A StatefulSet's claim templates are immutable, so the steward expands the claims directly. */}}
 {{- $first := dict }}
 {{- range dig "spec" "volumeClaimTemplates" list (lookup "apps/v1" "StatefulSet" $.Release.Namespace $name) }}
 {{- $_ := set $first .metadata.name .spec.resources.requests.storage }}
 {{- end }}
 {{- if and $first (ne (keys $first | sortAlpha | toJson) (keys $paths | sortAlpha | toJson)) }}
-{{- fail (printf "the disks have changed: run `kubectl delete statefulset %s --cascade=orphan`, upgrade again, and delete its pods one after the other" $name) }}
+{{- fail (printf "the list of disks changed: run `kubectl delete statefulset %s --cascade=orphan`, upgrade again, then delete its pods one at a time" $name) }}
 {{- end }}
 ---
 apiVersion: v1
@@ -54,7 +54,7 @@ metadata:
 spec:
   serviceName: {{ $name }}
   replicas: {{ $own.replicas }}
-  # After an outage no pod becomes ready alone. An upgrade still replaces one pod at a time.
+  # After an outage, no pod can become ready on its own. An upgrade still replaces one pod at a time.
   podManagementPolicy: Parallel
   minReadySeconds: {{ $.Values.minReadySeconds }}
   selector:
@@ -112,14 +112,14 @@ spec:
             - {name: LAYOUT, value: {{ quote $.Values.layout }}}
             - {name: MOOSENG_NODE__METRICS, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-            # The kubelet starts no chunkserver before the steward has published its token.
+            # The kubelet does not start a chunkserver until the steward has published its join token.
             - name: MOOSENG_CLUSTER__TOKEN
               valueFrom:
                 secretKeyRef: {name: {{ $.Release.Name }}-tokens, key: {{ $role }}, optional: {{ $isMaster }}}
             {{- if $isMaster }}
             - {name: MOOSENG_CHART, value: "true"}
             {{- else }}
-            # The steward publishes this key after a recovery of the masters.
+            # The steward publishes the surviving master's identity key after a recovery.
             - name: MOOSENG_CLUSTER__SURVIVOR
               valueFrom:
                 secretKeyRef: {name: {{ $.Release.Name }}-tokens, key: survivor, optional: true}
@@ -134,7 +134,7 @@ spec:
           startupProbe: {tcpSocket: {port: metrics}, periodSeconds: 2, failureThreshold: 43200}
           livenessProbe: {httpGet: {port: metrics, path: /metrics}, timeoutSeconds: 10, periodSeconds: 20, failureThreshold: 6}
           {{- if $isMaster }}
-          # This probe fails while the master reaches no leader.
+          # This probe fails while the master cannot reach a leader.
           readinessProbe: {grpc: {port: 9421}, timeoutSeconds: 5, periodSeconds: 5}
           command: [bash, /etc/mooseng/master]
         - name: steward
@@ -153,7 +153,7 @@ spec:
             - mooseng-chunkserver
             - --data={{ join "," $dirs }}
             - --join=$(MASTERS)
-            # Mounts dial the second address while the DNS is down or out of date.
+            # Clients use the second address while DNS is down or stale.
             - --advertise=$(POD).{{ include "mooseng.domain" (list $ $role) }},$(POD_IP)
           {{- end }}
 {{- end }}

@@ -1,6 +1,6 @@
 {{/*
-The pod of a job that has a target, for a dict of the root, the name of the script, the target's values, and the job's own
-volume with its path.
+The pod template for a backup or restore job. Takes a dict of the root context, the script's name, the destination's
+values, and the job's own volume with its path.
 */}}
 {{- define "mooseng.job" -}}
 {{- $paths := dict .volume.name .path }}
@@ -45,9 +45,9 @@ spec:
 {{- $newer := include "mooseng.newer" . | fromJson }}
 {{- range $name, $target := pick $newer "backup" "copies" }}
 {{- if and $target.claim $target.store }}
-{{- fail (printf "%s has both a claim and a store: empty one of them" $name) }}
+{{- fail (printf "%s.claim and %s.store are both set: clear one of them" $name $name) }}
 {{- else if and (not $target.secret) (or $target.store (and $target.claim (eq $name "copies"))) }}
-{{- fail (printf "%s.secret is empty: name a Secret whose key `key` has the file of `mooseng key`" $name) }}
+{{- fail (printf "%s.secret is required: specify a Secret whose `key` entry holds the encryption key file written by `mooseng key`" $name) }}
 {{- else if or $target.claim $target.store }}
 {{- $env := eq $name "backup" | ternary (dict "LAST" (int $target.last) "KEEP" $target.keep) (dict "PRUNE" $target.prune) }}
 {{- $volume := include "mooseng.credential" (list $ $name) | fromYaml }}
@@ -75,7 +75,7 @@ spec:
 
 {{- with $newer.recovery.backup }}
 {{- if not (or $newer.backup.claim $newer.backup.store) }}
-{{- fail "recovery.backup needs the place of the backups: set backup.claim or backup.store" }}
+{{- fail "recovery.backup requires the location of the backups: set backup.claim or backup.store" }}
 {{- end }}
 {{- $pod := printf "%s-master-0" $.Release.Name }}
 {{- $volume := dict "name" "data" "persistentVolumeClaim" (dict "claimName" (printf "data-%s" $pod)) }}
@@ -85,7 +85,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  # Kubernetes changes no Job, so other values make another one.
+  # Jobs are immutable, so the hash gives each set of values its own Job.
   name: {{ $.Release.Name }}-restore-{{ sha256sum $template | trunc 8 }}
   labels: {app.kubernetes.io/instance: {{ quote $.Release.Name }}, app.kubernetes.io/component: restore}
 spec:
@@ -93,7 +93,7 @@ spec:
   template:
     {{- $template | nindent 4 }}
       serviceAccountName: {{ $.Release.Name }}-master
-      # The job writes to the volume of this pod, which only one node can have.
+      # The job writes to this pod's volume, which only one node can attach.
       affinity:
         podAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:

@@ -9,7 +9,7 @@ metadata:
 spec:
   selector:
     matchLabels: {app.kubernetes.io/name: mooseng, app.kubernetes.io/instance: {{ quote .Release.Name }}}
-  # The alerts know the daemons by this name of their job.
+  # The alert rules select their targets by this job name.
   jobLabel: app.kubernetes.io/name
   endpoints: [{port: metrics}]
 ---

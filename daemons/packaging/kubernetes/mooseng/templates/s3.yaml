@@ -12,7 +12,7 @@ spec:
   selector: {{ $labels }}
   ports: [{name: s3, port: 9426}]
 ---
-# The other Service may be public.
+# Metrics have their own Service, because the S3 Service may be public.
 apiVersion: v1
 kind: Service
 metadata:
@@ -39,7 +39,7 @@ spec:
     spec:
       {{- include "mooseng.pod" . | nindent 6 }}
       automountServiceAccountToken: false
-      # A gateway finishes its requests for 30 s.
+      # A gateway takes up to 30 s to finish the requests in progress.
       terminationGracePeriodSeconds: 40
       nodeSelector: {{ toJson $own.nodeSelector }}
       tolerations: {{ toJson $own.tolerations }}
@@ -55,6 +55,6 @@ spec:
           command: [mooseng, s3, serve, /credential/credential, --listen=$(POD_IP), --metrics=$(POD_IP)]
           args: {{ toJson ($own.args | default list) }}
           readinessProbe: {httpGet: {port: s3, path: /_health}, timeoutSeconds: 5, periodSeconds: 5}
-          # After a recovery of the masters only a new process reads the new credential.
+          # After the masters are recovered, a gateway must restart to read the new credential.
           livenessProbe: {httpGet: {port: s3, path: /_health}, timeoutSeconds: 10, periodSeconds: 20, failureThreshold: 6}
 {{- end }}

@@ -1,7 +1,7 @@
 {{- $name := printf "%s-master" .Release.Name }}
 {{- $newer := include "mooseng.newer" . | fromJson }}
 {{- $recovery := $newer.recovery }}
-{{- /* The credentials that the steward publishes beside that of the driver, each in the Secret RELEASE-NAME. */}}
+{{- /* The credentials that the steward publishes in addition to the driver's, each in the Secret RELEASE-NAME. */}}
 {{- $credentials := list }}
 {{- range $name, $isUsed := dict "backup" (or $newer.backup.claim $newer.backup.store) "copies" (or $newer.copies.claim $newer.copies.store) "s3" (int $newer.s3.replicas) }}
 {{- if $isUsed }}
@@ -17,7 +17,7 @@
 {{- range $role := list "master" "chunkserver" }}
 {{- $own := get $.Values $role }}
 {{- $names := list }}
-{{- /* An empty list of names in a Role would allow all. */}}
+{{- /* An empty resourceNames list in a Role would match everything. */}}
 {{- range $own.replicas | int | max 1 | int | until }}
 {{- $pod := printf "%s-%s-%d" $.Release.Name $role . }}
 {{- $names = append $names $pod }}
@@ -28,13 +28,13 @@
 {{- $_ := set $pods $role $names }}
 {{- end }}
 {{- if and $recovery.survivor $recovery.backup }}
-{{- fail "recovery has both a survivor and a backup: empty one of them" }}
+{{- fail "recovery.survivor and recovery.backup are both set: clear one of them" }}
 {{- else if and $recovery.survivor (not (has $recovery.survivor $pods.master)) }}
-{{- fail (printf "recovery.survivor is no master's pod: name one of %s" (join ", " $pods.master)) }}
+{{- fail (printf "recovery.survivor is not a master pod: specify one of %s" (join ", " $pods.master)) }}
 {{- else if and $recovery.survivor (not $recovery.lost) }}
-{{- fail "recovery.lost is empty: name the masters that `mooseng status` shows as silent, such as {m1,m2}" }}
+{{- fail "recovery.lost is empty: list the IDs of the unreachable masters from `mooseng status`, such as {m1,m2}" }}
 {{- end }}
-# The scripts read these files again and again, so a change needs no restart.
+# The scripts reread these files regularly, so a change needs no restart.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -56,7 +56,7 @@ kind: Secret
 metadata:
   name: {{ $secret }}
   {{- if lt $nth 2 }}
-  # The steward fills this Secret. It belongs to the data on the claims, so it outlasts `helm uninstall` as they do.
+  # The steward fills this Secret. It belongs to the data on the claims, so it also survives `helm uninstall`.
   annotations: {helm.sh/resource-policy: keep}
   {{- end }}
 {{- end }}
