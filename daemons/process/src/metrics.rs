@@ -44,12 +44,19 @@ pub type Series = (Vec<String>, Value);
 #[derive(Debug)]
 pub enum Value {
     Number(u64),
+    /// A gauge of a time, which Prometheus wants in seconds.
+    Duration(std::time::Duration),
     Times(Histogram),
 }
 
 /// The only series of a metric without labels.
 pub fn one(number: u64) -> Vec<Series> {
     vec![(Vec::new(), Value::Number(number))]
+}
+
+/// The only series of a gauge of a time.
+pub fn seconds(time: std::time::Duration) -> Vec<Series> {
+    vec![(Vec::new(), Value::Duration(time))]
 }
 
 /// A series with one label.
@@ -111,6 +118,7 @@ impl Value {
             (Value::Number(number), _) => {
                 series.encode_gauge(&i64::try_from(*number).unwrap_or(i64::MAX))
             }
+            (Value::Duration(time), _) => series.encode_gauge(&time.as_secs_f64()),
             (Value::Times(times), _) => {
                 let bounds = BOUNDS_US.iter().map(|us| *us as f64 / 1e6).chain([f64::MAX]);
                 let buckets: Vec<_> = bounds.zip(times.buckets).collect();

@@ -8,7 +8,7 @@ use mooseng_core::pb::{self, StatusReply};
 use mooseng_master::Master;
 use mooseng_master::admin::CHECKS;
 use mooseng_process::metric_list;
-use mooseng_process::metrics::{Metric, Series, Value, by, one};
+use mooseng_process::metrics::{Metric, Series, Value, by, one, seconds};
 use mooseng_raft::RaftCounters;
 use std::sync::Arc;
 use std::time::Duration;
@@ -208,7 +208,7 @@ pub(crate) const METRICS: &[Metric<Sample>] = metric_list! {
     Counter master_table_repairs [] "Times that this master has repaired its tables." |now| one(now.report.repairs);
     Gauge master_scrub_age_seconds [] "Time since the last scrub of the tables has ended; absent before the first."
         |now| now.report.scrubbed_ms.map_or(Vec::new(), |ms| one(ms / 1000));
-    Gauge master_log_sync_microseconds [] "Usual time of a sync of the log." |now| one(now.fitness().sync_us);
+    Gauge master_log_sync_seconds [] "Usual time of a sync of the log." |now| seconds(Duration::from_micros(now.fitness().sync_us));
     Gauge master_spare_bytes [] "Disk space that new metadata can use before this master's disk counts as nearly full." |now| one(now.fitness().spare_bytes);
     Gauge master_callers [role] "Chunkservers and mounts that reach this master; absent while it cannot tell." Sample::callers;
     OldCounter master_log_fsyncs [] "Calls of fdatasync for the log." |now| one(now.log.fsyncs);
