@@ -54,7 +54,7 @@ impl Drop for Peak {
     }
 }
 
-/// A daemon's counters without labels, from its metrics port.
+/// A daemon's metrics without labels, rounded down, from its metrics port.
 pub fn counters(address: &str) -> BTreeMap<String, u64> {
     let mut stream = TcpStream::connect(address).unwrap_or_else(|e| panic!("{address}: {e}"));
     stream.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").unwrap();
@@ -64,7 +64,7 @@ pub fn counters(address: &str) -> BTreeMap<String, u64> {
     let lines = body.lines().filter(|line| !line.starts_with('#') && !line.contains('{'));
     let parse = |line: &str| {
         let (name, value) = line.split_once(' ')?;
-        Some((name.strip_prefix("mooseng_")?.to_owned(), value.parse().ok()?))
+        Some((name.strip_prefix("mooseng_")?.to_owned(), value.parse::<f64>().ok()? as u64))
     };
     lines.map(|line| parse(line).unwrap_or_else(|| panic!("{line}"))).collect()
 }
