@@ -8,7 +8,7 @@ use mooseng_core::pb::{self, StatusReply};
 use mooseng_master::Master;
 use mooseng_master::admin::CHECKS;
 use mooseng_process::metric_list;
-use mooseng_process::metrics::{Metric, Series, Value, by, one};
+use mooseng_process::metrics::{Metric, Series, Value, by, one, seconds};
 use mooseng_raft::RaftCounters;
 use std::sync::Arc;
 use std::time::Duration;
@@ -208,7 +208,7 @@ pub(crate) const METRICS: &[Metric<Sample>] = metric_list! {
     Counter master_table_repairs [] "Number of times this master repaired its metadata database." |now| one(now.report.repairs);
     Gauge master_scrub_age_seconds [] "Time since the last scrub of the metadata database finished; absent until the first scrub finishes."
         |now| now.report.scrubbed_ms.map_or(Vec::new(), |ms| one(ms / 1000));
-    Gauge master_log_sync_microseconds [] "Typical latency of a log sync." |now| one(now.fitness().sync_us);
+    Gauge master_log_sync_seconds [] "Typical latency of a log sync." |now| seconds(Duration::from_micros(now.fitness().sync_us));
     Gauge master_spare_bytes [] "Disk space left for new metadata before this master's disk is considered nearly full." |now| one(now.fitness().spare_bytes);
     Gauge master_callers [role] "Chunkservers and clients that can reach this master; absent while the number is unknown." Sample::callers;
     OldCounter master_log_fsyncs [] "Number of fdatasync calls on the log." |now| one(now.log.fsyncs);
