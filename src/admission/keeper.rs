@@ -497,7 +497,7 @@ pub async fn refresh(
         if guard!(CLAIMED_EPOCH_BELIEVED, !trust.is_usable() && key != survivor) {
             return Err(NotAdmitted::Unreachable(format!(
                 "the master with identity key {key} has forced quorum: if an administrator did \
-                 this, run `mooseng setup --survivor KEY`, or start this program with \
+                 this, run `mooseng setup --survivor {key}`, or start this program with \
                  MOOSENG_CLUSTER__SURVIVOR={key}"
             )));
         }

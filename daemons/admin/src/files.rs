@@ -4,6 +4,7 @@ use super::Target;
 use mooseng_core::pb;
 use mooseng_process::fail::Fail;
 use serde::Serialize;
+use std::collections::BTreeMap;
 
 /// The attributes of a file, which [`pb::Attr`] explains, with its extents and their chunks.
 #[derive(Serialize)]
@@ -28,6 +29,8 @@ pub struct FileInfo {
     /// Bytes of these extents that wait for conversion.
     pub waiting_bytes: u64,
     pub chunks: Vec<Chunk>,
+    /// The known host names of the chunks' servers, by ID.
+    pub hosts: BTreeMap<u64, String>,
 }
 
 /// A range of a file.
@@ -100,6 +103,7 @@ impl From<&pb::FileInfoReply> for FileInfo {
             waiting_bytes: info.waiting_bytes,
             bytes_left_out: left_out.map_or(0, |(_, bytes)| bytes),
             chunks: info.chunks.iter().map(Chunk::from).collect(),
+            hosts: info.hosts.clone(),
         }
     }
 }

@@ -25,7 +25,8 @@ impl Role {
         }
     }
 
-    fn noun(self) -> &'static str {
+    /// The role's name in messages.
+    pub fn noun(self) -> &'static str {
         match self {
             Role::Master => "master",
             Role::Chunkserver => "chunkserver",

@@ -251,6 +251,7 @@ impl Target {
             all.extents.extend(part.extents);
             part.chunks.retain(|info| all.chunks.iter().all(|seen| seen.chunk != info.chunk));
             all.chunks.extend(part.chunks);
+            all.hosts.extend(part.hosts);
         }
         all.extents.truncate(EXTENTS_MAX);
         Ok(all)

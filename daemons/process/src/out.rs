@@ -99,6 +99,16 @@ pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
     }
 }
 
+/// A number with a noun in the singular or plural: `1 entry`, `2 entries`.
+pub fn counted<N: std::fmt::Display>(number: N, noun: &str) -> String {
+    let number = number.to_string();
+    match noun.strip_suffix("ry") {
+        _ if number == "1" => format!("1 {noun}"),
+        Some(stem) => format!("{number} {stem}ries"),
+        None => format!("{number} {noun}s"),
+    }
+}
+
 /// A number of bytes with its unit: 1536 is `1.5 KiB`.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];

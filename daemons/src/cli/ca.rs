@@ -3,6 +3,7 @@
 use super::{Common, export};
 use crate::setup;
 use clap::{Args, Subcommand, ValueEnum};
+use mooseng_admin::names::Role;
 use mooseng_core::ids::Uuid;
 use mooseng_core::pb::{InviteRequest, NodeRole};
 use mooseng_process::fail::Fail;
@@ -192,14 +193,20 @@ async fn create(common: &Common) -> Result<(), Fail> {
 }
 
 async fn list(common: &Common) -> Result<(), Fail> {
-    let keys = common.connect()?.list_keys().await?;
+    let masters = common.connect()?;
+    let keys = masters.list_keys().await?;
     if common.json {
         out::json(&keys);
-    } else {
-        let rows =
-            keys.into_iter().map(|key| vec![key.key, key.role.to_owned(), key.name, key.from]);
-        out::table(&["KEY", "ROLE", "NAME", "ADMITTED FROM"], rows);
+        return Ok(());
     }
+
+    let status = masters.status().await?;
+    let rows = keys.into_iter().map(|key| {
+        let role = [Role::Master, Role::Chunkserver].into_iter().find(|it| it.noun() == key.role);
+        let host = role.and_then(|role| status.node(role, role.parse_id(&key.name)?).host);
+        vec![key.key, key.role.to_owned(), key.name, key.from, host.unwrap_or_default()]
+    });
+    out::table(&["KEY", "ROLE", "NAME", "ADMITTED FROM", "HOST"], rows);
     Ok(())
 }
 

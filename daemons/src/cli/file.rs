@@ -29,6 +29,11 @@ pub(super) async fn info(common: &Common, path: &Path) -> Result<(), Fail> {
         let header = ["OFFSET", "LENGTH", "CHUNK", "AT", "LAYOUT", "STATE", "SERVERS"];
         out::table(&header, info.extents.iter().map(|extent| extent_row(&info, extent)));
     }
+    if !info.hosts.is_empty() {
+        say!("");
+        let row = |(server, host): (&u64, &String)| vec![format!("s{server}"), host.clone()];
+        out::table(&["SERVER", "HOST"], info.hosts.iter().map(row));
+    }
     if !info.extents_complete {
         let shown = info.extents.len();
         let bytes = info.bytes_left_out;
@@ -43,7 +48,8 @@ pub(super) async fn info(common: &Common, path: &Path) -> Result<(), Fail> {
 
 pub(super) async fn scrub(common: &Common, path: &Path) -> Result<(), Fail> {
     let found = common.locator().resolve(path).await?.scrub().await?;
-    common.print(&found, &format!("{}: {} replicas are intact", path.display(), found.good));
+    let intact = out::counted(found.good, "intact replica");
+    common.print(&found, &format!("{}: {intact}", path.display()));
     match (found.damaged, found.unchecked) {
         (0, 0) => Ok(()),
         (0, unchecked) => Err(Fail::new(format!(
@@ -71,11 +77,11 @@ pub(super) async fn at_risk(common: &Common, without: &[String]) -> Result<(), F
     {
         paths.iter().for_each(|path| say!("{state}  {}", out::path(path)));
     }
-    let lost = files.unreadable.len();
+    let lost = out::counted(files.unreadable.len(), "file");
     let bare = files.no_redundancy.len();
-    let verb = if gone.is_empty() { "are" } else { "would be" };
+    let verb = if gone.is_empty() { "" } else { " would be" };
     let more = if files.complete { "" } else { "; the list is incomplete, so there may be more" };
-    say!("{lost} files {verb} unreadable, and {bare} more {verb} without redundancy{more}");
+    say!("{lost}{verb} unreadable, and {bare} more{verb} without redundancy{more}");
     Ok(())
 }
 

@@ -146,8 +146,7 @@ fn exposure(bucket: &BucketAudit) -> String {
     let objects = match bucket.public_objects {
         None => Some("unknown: some directories cannot be listed".to_owned()),
         Some(0) => None,
-        Some(1) => Some("1 object".to_owned()),
-        Some(count) => Some(format!("{count} objects")),
+        Some(count) => Some(out::counted(count, "object")),
     };
     let settings =
         [bucket.public_acl.then_some("by ACL"), bucket.public_policy.then_some("by policy")];

@@ -57,7 +57,8 @@ fn of_cluster(status: &Status) {
     }
     if let Some(it) = status.history.as_ref().filter(|it| it.trash_bytes + it.snapshots > 0) {
         let [trash, past] = [it.trash_bytes, it.snapshot_bytes].map(out::size);
-        say!("{trash} in the trash  {} snapshots retain at most {past} more", it.snapshots);
+        let snapshots = out::counted(it.snapshots, "snapshot");
+        say!("{trash} in the trash  at most {past} more retained by {snapshots}");
     }
     status.upkeep.iter().for_each(upkeep);
     for copy in status.history.iter().flat_map(|it| &it.copies) {
@@ -69,7 +70,7 @@ fn of_cluster(status: &Status) {
     status.quotas.iter().flatten().for_each(full_owners);
     for (name, kind) in status.kinds.iter().filter(|_| status.kinds.len() > 1) {
         let [free, total] = [kind.free_bytes, kind.total_bytes].map(out::size);
-        say!("{}: {free} of {total} free on {} disks", plain(name), kind.disks);
+        say!("{}: {free} of {total} free on {}", plain(name), out::counted(kind.disks, "disk"));
     }
     for it in status.mounts.iter().filter(|mount| mount.gateway) {
         let state = if it.silent_seconds == 0 { "serves" } else { "is unreachable; it served" };

@@ -71,8 +71,8 @@ fn sum(mounts: &[Mount]) {
         mounts.iter().filter_map(|mount| mount.per_second).map(part).fold(0, u64::saturating_add)
     };
     say!(
-        "{} clients; per second: {} metadata updates, {} queries, {} read, {} written\n",
-        mounts.len(),
+        "{}; per second: {} metadata updates, {} queries, {} read, {} written\n",
+        out::counted(mounts.len(), "client"),
         sum(|load| load.operations),
         sum(|load| load.queries),
         out::size(sum(|load| load.read_bytes)),

@@ -2,6 +2,8 @@
 
 use super::Common;
 use clap::Subcommand;
+use mooseng_admin::names::Role;
+use mooseng_admin::status::Status;
 use mooseng_admin::upgrades::{Upgrade, UpgradedMaster};
 use mooseng_process::fail::Fail;
 
@@ -27,8 +29,10 @@ pub(super) async fn run(common: &Common, command: UpgradeCommand) -> Result<(), 
         UpgradeCommand::Finalize => masters.finalize_upgrade().await?,
     };
 
+    // The command has succeeded by now, so it must not fail for lack of host names.
+    let status = masters.status().await.ok();
     let mut lines = vec![summary(&upgrade)];
-    lines.extend(upgrade.masters.iter().map(describe));
+    lines.extend(upgrade.masters.iter().map(|master| describe(master, status.as_ref())));
     common.print(&upgrade, &lines.join("\n"));
 
     let upgraded = Vec::from_iter(upgrade.masters.iter().filter(|it| it.rules_known.is_some()));
@@ -63,11 +67,15 @@ fn summary(upgrade: &Upgrade) -> String {
     }
 }
 
-fn describe(master: &UpgradedMaster) -> String {
+fn describe(master: &UpgradedMaster, status: Option<&Status>) -> String {
     let state = match master.rules_known {
         Some(rules) => format!("supports feature level {rules}"),
         None if master.alive => "runs version 0.5.0 or older".to_owned(),
         None => "is not responding".to_owned(),
     };
-    format!("m{} at {} {state}", master.node, master.address)
+    let name = match status {
+        Some(status) => status.node(Role::Master, master.node).to_string(),
+        None => format!("m{}", master.node),
+    };
+    format!("{name} at {} {state}", master.address)
 }

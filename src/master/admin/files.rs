@@ -7,14 +7,14 @@ use crate::Shared;
 use crate::mounts::own_session::{OwnSession, RECALL_DEADLINE};
 use crate::mounts::{queries, recall};
 use mooseng_core::errno::Errno;
-use mooseng_core::ids::{InodeId, ROOT, SessionId};
+use mooseng_core::ids::{InodeId, ROOT, ServerId, SessionId};
 use mooseng_core::limits::CELL_BYTES;
 use mooseng_core::pb::{self, op::Op};
 use mooseng_core::seam;
-use mooseng_namespace::tables::{Classes, Inodes};
+use mooseng_namespace::tables::{Classes, Inodes, Servers};
 use mooseng_placement::{Conversion, conversion};
 use mooseng_tables::{Read, TableError, View};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tonic::Code;
 
@@ -124,7 +124,19 @@ pub(super) async fn file_info(
         tokio::task::yield_now().await;
     }
     reply.waiting_bytes = waiting_bytes(shared, &view, &reply).map_err(shared.stops())?;
+    reply.hosts = hosts(&view, &reply.chunks).map_err(shared.stops())?;
     Ok(reply)
+}
+
+/// The known host names of the servers of these chunks.
+fn hosts(view: &View, chunks: &[pb::ChunkInfo]) -> Result<BTreeMap<u64, String>, TableError> {
+    let servers = chunks.iter().flat_map(|chunk| &chunk.servers).map(|it| it.server);
+    let mut hosts = BTreeMap::new();
+    for server in BTreeSet::from_iter(servers) {
+        let row = view.get::<Servers>(&ServerId(server))?;
+        hosts.extend(row.filter(|row| !row.host.is_empty()).map(|row| (server, row.host)));
+    }
+    Ok(hosts)
 }
 
 /// The bytes of these extents that must get another class or layout.

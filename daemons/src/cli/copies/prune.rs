@@ -109,10 +109,12 @@ fn tell(common: &Common, report: &Report, is_dry: bool) -> Result<(), Fail> {
         "incomplete": Vec::from_iter(incomplete.iter().map(|(number, _)| number)),
         "dropped_unfinished": report.has_dropped_unfinished,
     });
-    let (kept, dropped, freed) = (kept.len(), dropped.len(), out::size(*freed_bytes));
+    let kept = out::counted(kept.len(), "backup");
+    let dropped = dropped.len();
+    let freed = out::size(*freed_bytes);
     let text = match is_dry {
-        true => format!("would keep {kept} backups, delete {dropped}, and free about {freed}"),
-        false => format!("kept {kept} backups, deleted {dropped}, and freed {freed}"),
+        true => format!("would keep {kept}, delete {dropped}, and free about {freed}"),
+        false => format!("kept {kept}, deleted {dropped}, and freed {freed}"),
     };
     common.print(&value, &text);
 

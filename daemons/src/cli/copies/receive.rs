@@ -141,9 +141,10 @@ async fn check(
         "damaged_objects": report.losses.len(),
     });
     let text = format!(
-        "verified {} backups ({} read): {count} damaged entries",
-        copies.len(),
-        out::size(bar.position())
+        "verified {} ({} read): {}",
+        out::counted(copies.len(), "backup"),
+        out::size(bar.position()),
+        out::counted(count, "damaged entry")
     );
     common.print(&value, &text);
     warn(&report, count);

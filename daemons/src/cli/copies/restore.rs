@@ -252,7 +252,8 @@ fn tell(
     let there =
         if present > 0 { format!("; {present} were already present") } else { String::new() };
     let text = format!(
-        "restored {names} entries ({}) from backup {} of {}{there}",
+        "restored {} ({}) from backup {} of {}{there}",
+        out::counted(names, "entry"),
         out::size(bytes),
         copy.number,
         date(copy.time_ns)

@@ -227,8 +227,8 @@ impl Report {
     /// Prints the part for people.
     pub fn print(&self) {
         say!(
-            "restored the storage classes, quotas and schedules of {} volumes",
-            self.volumes.len()
+            "restored the storage classes, quotas and schedules of {}",
+            out::counted(self.volumes.len(), "volume")
         );
         if !self.to_issue.is_empty() {
             say!("backups contain no secrets, so you must recreate these exports and access keys:");

@@ -10,6 +10,7 @@ mod copies_on_bad_days;
 mod dashboard;
 mod day_two;
 mod faults;
+mod guessing;
 mod moves;
 mod past;
 mod quotas;

@@ -7814,6 +7814,12 @@ pub struct FileInfoReply {
     pub chunks: ::prost::alloc::vec::Vec<ChunkInfo>,
     #[prost(uint64, tag = "4")]
     pub waiting_bytes: u64,
+    /// the known host names of the chunks' servers
+    #[prost(btree_map = "uint64, string", tag = "5")]
+    pub hosts: ::prost::alloc::collections::BTreeMap<
+        u64,
+        ::prost::alloc::string::String,
+    >,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
