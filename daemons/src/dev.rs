@@ -277,7 +277,7 @@ async fn serve(
             tracing::warn!(%error, "the unmount did not complete: exiting anyway");
         }
         let ended = client.end().await;
-        ended.map_err(|e| Fail::new(format!("not all changes reached the cluster: {e}")))?;
+        ended.map_err(|e| Fail::new(format!("some changes did not reach the cluster: {e}")))?;
         outcome
     };
     let outcome = work.await;

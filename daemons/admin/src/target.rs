@@ -80,9 +80,11 @@ impl Locator {
         if path.is_absolute() {
             return self.resolve_directory(path);
         }
-        let real = std::fs::canonicalize(path).map_err(|error| Fail::at(path, error))?;
-        let why = "not on a MooseNG mount; paths relative to the cluster's root must start with /";
-        self.on_mount(path, real)?.ok_or_else(|| Fail::at(path, why))
+        let failed = |why: &dyn std::fmt::Display| {
+            Fail::at(path, why).with_remedy("paths relative to the cluster's root must start with /")
+        };
+        let real = std::fs::canonicalize(path).map_err(|error| failed(&error))?;
+        self.on_mount(path, real)?.ok_or_else(|| failed(&"not on a MooseNG mount"))
     }
 
     /// Whether a file of this machine is known to lie on a mount of the cluster of these masters.

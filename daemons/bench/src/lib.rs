@@ -410,7 +410,7 @@ mod tests {
     fn a_wrong_second_mount_is_refused() {
         let scratch = Scratch::new("refused");
         for (line, says) in [
-            ("A --only appends", "--only appends needs --second"),
+            ("A --only appends", "--only appends requires --second"),
             ("A --against B --second A", "once for each --against"),
             ("A --against B --second A --second A", "/B through another mount, but"),
         ] {

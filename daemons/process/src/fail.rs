@@ -34,6 +34,11 @@ impl Fail {
         Fail::new(format!("cannot start the runtime: {error}"))
     }
 
+    /// The same failure, followed by what the user can do about it.
+    pub fn with_remedy(self, remedy: &str) -> Fail {
+        Fail { line: format!("{}; {remedy}", self.line), ..self }
+    }
+
     /// The exit code.
     pub fn code(&self) -> u8 {
         self.code

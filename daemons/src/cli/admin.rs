@@ -10,7 +10,7 @@ use mooseng_process::out;
 
 #[derive(Subcommand)]
 pub(super) enum MasterCommand {
-    /// Promote a master that was started with --join to a voter
+    /// Make a master a voter after it has been started with --join
     Add {
         /// Address of the master, as HOST or HOST:PORT
         address: String,
@@ -248,7 +248,7 @@ async fn maintain(common: &Common, words: &[String], time: &str) -> Result<(), F
         0 => format!("no longer in maintenance: {names}"),
         _ => format!(
             "in maintenance for {}: {names}; `mooseng file at-risk --without {}` lists the files \
-             that are unreadable while they are offline",
+             that would be unreadable during the downtime",
             mooseng_master::admin::span(for_ms),
             words.join(",")
         ),

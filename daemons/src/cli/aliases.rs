@@ -7,7 +7,7 @@ const VERBS: [&[&str]; 4] =
     [&["list", "ls"], &["create", "add"], &["remove", "delete", "rm"], &["show", "info", "get"]];
 
 /// Further names of single commands, by their path.
-const COMMANDS: [(&str, &[&str]); 18] = [
+const COMMANDS: [(&str, &[&str]); 21] = [
     ("master", &["masters"]),
     ("chunkserver", &["chunkservers", "server", "servers"]),
     ("class", &["classes"]),
@@ -21,6 +21,9 @@ const COMMANDS: [(&str, &[&str]); 18] = [
     ("umount", &["unmount"]),
     ("chunkserver maintain", &["maintenance"]),
     ("chunkserver remove-disk", &["delete-disk"]),
+    ("export remove", &["revoke"]),
+    ("file scrub", &["verify", "check"]),
+    ("mounts evict", &["disconnect"]),
     ("offsite setup", &["create", "add"]),
     ("upgrade status", &["show"]),
     ("ca revoke", &["remove", "delete", "rm"]),

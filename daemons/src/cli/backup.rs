@@ -58,7 +58,8 @@ pub(super) enum MoveCommand {
         /// Bytes per second, such as 100M; 0 pauses data movement; `default` is 8M per chunkserver,
         /// with a minimum of 32M
         speed: String,
-        /// Limit repair and drains instead; they are unlimited by `default` and cannot be paused
+        /// Limit repair and drains instead; for these, `default` means unlimited, and they cannot
+        /// be paused
         #[arg(long)]
         repair: bool,
     },
@@ -175,8 +176,8 @@ async fn back_up(
         );
     }
     if keep_ms == 0 {
-        text += "\nnote: deleted or overwritten data is freed immediately, so this backup cannot \
-            restore it; see `mooseng backup keep`";
+        text += "\nnote: this backup cannot restore data that is later overwritten or purged from \
+            the trash; see `mooseng backup keep`";
     }
     let result = json!({ "file": file.to_string_lossy(), "bytes": bytes, "backup": about(&head) });
     common.print(&result, &text);

@@ -80,7 +80,7 @@ enum Joiner {
 pub(super) struct TokenArgs {
     /// Role that the join token is for; the token can be used any number of times
     role: Joiner,
-    /// Revoke all earlier join tokens and invitations for this role
+    /// Revoke all earlier join tokens for this role, including those from `mooseng invite`
     #[arg(long)]
     rotate: bool,
 }
@@ -103,7 +103,7 @@ pub(super) struct InviteArgs {
     /// How long the join token is valid, such as 30min or 7d; at most one year [default: 24h]
     #[arg(long, value_name = "TIME")]
     valid: Option<String>,
-    /// Revoke all earlier invitations for this role
+    /// Revoke all join tokens that `invite` previously issued for this role
     #[arg(long)]
     rotate: bool,
 }

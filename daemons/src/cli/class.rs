@@ -22,8 +22,8 @@ pub(super) enum ClassCommand {
         /// Region in which to store the chunks [default: the region of the writing client]
         #[arg(long, value_name = "REGION")]
         home: Option<String>,
-        /// Failure to survive; with `region`, no region stores more shards than the layout can
-        /// afford to lose [default: server]
+        /// Type of failure to tolerate; with `region`, no region stores more shards than the layout
+        /// can afford to lose [default: server]
         #[arg(long, value_name = "LOSS", value_parser = ["server", "region"])]
         survive: Option<String>,
         /// Regions that get an asynchronous remote replica; fsync does not wait for it
@@ -34,7 +34,7 @@ pub(super) enum ClassCommand {
         #[arg(long, num_args = 1..=2, value_names = ["AGE", "LAYOUT"], action = clap::ArgAction::Set)]
         after: Vec<String>,
         /// Device class, such as ssd, or `any`; when placed after --after, it applies to the aged
-        /// data. A device class that you omit is left unchanged
+        /// data. If omitted, the device class is left unchanged
         #[arg(long, value_name = "DEVICE_CLASS")]
         on: Vec<String>,
         /// Fail writes instead of falling back to another device class when the chosen one is full
@@ -116,13 +116,11 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
             };
             let chosen = target?.set_class(&class, existing).await?;
             let converts = |files| {
-                let noun = if files == 1 { "file" } else { "files" };
-                format!(
-                    "; converting {files} {noun} in the background (see `mooseng status` for \
-                     progress)"
-                )
+                let files = out::counted(files, "file");
+                format!("; converting {files} in the background (see `mooseng status` for progress)")
             };
-            let note = chosen.files.map(converts).unwrap_or_default();
+            let note = chosen.files.map(converts);
+            let note = note.as_deref().unwrap_or("; to convert existing data too, add --existing");
             common.print(&chosen, &format!("{}: {}{note}", path.display(), chosen.class));
         }
         ClassCommand::Get { path } => {
@@ -170,7 +168,7 @@ fn list(common: &Common, classes: &[Class]) {
             format!("{mark}{}", policy_text(class)).trim().to_owned(),
         ]
     });
-    out::table(&["CLASS", "LAYOUT", ""], rows);
+    out::table(&["CLASS", "LAYOUT", "SETTINGS"], rows);
 }
 
 fn ends_aging(after: &[String]) -> bool {

@@ -232,8 +232,8 @@ pub(super) fn describe(export: &Export) -> String {
         None if export.root => "root allowed".to_owned(),
         None => "root squashed".to_owned(),
     };
-    let key = if export.open { "without a credential" } else { "with its credential" };
+    let key = if export.open { "no credential required" } else { "credential required" };
     let from =
         if export.from.is_empty() { "any address".to_owned() } else { export.from.join(" ") };
-    format!("{}, {access}, {users}, {key} from {from}", export.volume)
+    format!("{}, {access}, {users}, {key}, from {from}", export.volume)
 }

@@ -13,6 +13,7 @@ mod events;
 mod export;
 mod file;
 pub(crate) mod help;
+mod hints;
 mod init;
 pub(crate) mod key;
 mod manual;
@@ -118,7 +119,7 @@ enum Command {
     /// The machine can join as a master, a chunkserver or a client. Requires the MooseNG package
     /// and systemd.
     Setup(crate::setup::Args),
-    /// Print the `mooseng setup` command that joins another machine
+    /// Print the `mooseng setup` command that joins another machine to the cluster
     Invite(ca::InviteArgs),
     /// Initialise the data directory of a new cluster's first master
     Init(init::InitArgs),
@@ -147,8 +148,8 @@ enum Command {
     },
     /// Show the cluster's event log
     ///
-    /// The log records when problems were raised and resolved, leader changes, and administrative
-    /// commands.
+    /// The log records leader changes, administrative commands, and when problems were raised and
+    /// resolved.
     Events {
         /// Show only the last COUNT events [default: all; the masters keep 4,096]
         #[arg(long, short = 'n', value_name = "COUNT")]
@@ -208,7 +209,7 @@ enum Command {
     /// A storage class defines how files are stored: with replication or with erasure coding.
     #[command(subcommand)]
     Class(class::ClassCommand),
-    /// Locate and verify file data, and list files at risk
+    /// Show where a file is stored, verify it, or list files at risk
     #[command(subcommand)]
     File(FileCommand),
     /// Create, list, lock, delete and schedule snapshots
@@ -315,7 +316,7 @@ enum Command {
     Move(backup::MoveCommand),
     /// Print a join token for a manually started master or chunkserver
     Token(ca::TokenArgs),
-    /// Admit a waiting process by the code that it printed
+    /// Admit a waiting process, using the code that it printed
     Admit(ca::AdmitArgs),
     /// Manage the certificate authority (CA) and identity keys
     #[command(subcommand)]
@@ -368,7 +369,7 @@ enum FileCommand {
     },
     /// List files that are unreadable or have no redundancy left
     AtRisk {
-        /// Simulate the loss of these chunkservers, given as IDs such as s3 or labels such as
+        /// Simulate the loss of these chunkservers, given as IDs, host names, or labels such as
         /// rack=r1 or region=eu
         #[arg(long, value_delimiter = ',', value_name = "SERVER|LABEL")]
         without: Vec<String>,
@@ -382,8 +383,16 @@ pub(crate) fn command() -> clap::Command {
 
 /// The program `mooseng`.
 pub fn main() -> ExitCode {
-    let cli = Cli::from_arg_matches(&command().get_matches()).unwrap_or_else(|error| error.exit());
-    fail::exit("mooseng", run(cli))
+    let words = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
+    let words = Vec::from_iter(words);
+    let parsed = command().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches));
+    let cli = parsed.unwrap_or_else(|error| hints::improve(error, &command(), &words).exit());
+
+    let outcome = run(cli).map_err(|fail| match hints::advice(&command(), &words) {
+        Some(advice) => fail.with_remedy(advice),
+        None => fail,
+    });
+    fail::exit("mooseng", outcome)
 }
 
 fn run(cli: Cli) -> Result<(), Fail> {

@@ -40,7 +40,11 @@ pub(super) async fn mounts(common: &Common, args: MountsArgs) -> Result<(), Fail
         let masters = common.connect()?;
         let client = masters.status().await?.find(Role::Client, &mount)?;
         let evicted = masters.evict(client.id).await?;
-        common.print(&evicted, &format!("evicted client {client}"));
+        let text = format!(
+            "evicted client {client}; it can reconnect unless you run `mooseng export remove` or \
+             `mooseng ca revoke`"
+        );
+        common.print(&evicted, &text);
         return Ok(());
     }
     let mut mounts = common.connect()?.status_with_mounts().await?.mounts;

@@ -30,8 +30,8 @@ pub(super) struct RestoreArgs {
     /// Data directory for the new master, which must be empty; it is created if it does not exist
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Epoch to start; needed if the cluster was restored or quorum was forced after the backup was
-    /// taken [default: the backup's epoch plus 1]
+    /// New epoch number; needed if the cluster was restored or quorum was forced after the backup
+    /// was taken [default: the backup's epoch plus 1]
     #[arg(long, value_name = "NUMBER")]
     epoch: Option<u64>,
     /// Identity keys to revoke again because they were revoked after the backup was taken, as shown

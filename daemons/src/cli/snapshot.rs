@@ -49,8 +49,8 @@ pub(super) enum SnapshotCommand {
     },
     /// Set a volume's snapshot schedule and retention
     ///
-    /// Snapshots are taken at each interval, and the newest ones are kept. This replaces the
-    /// volume's current schedule.
+    /// Snapshots are taken at the specified intervals, and the newest ones are kept. The new
+    /// schedule replaces the current one.
     #[command(group = clap::ArgGroup::new("periods").required(true).multiple(true).args(["hourly", "daily", "weekly", "monthly"]))]
     Schedule {
         /// Any path in the volume

@@ -45,9 +45,11 @@ fn of_cluster(status: &Status) {
     let sessions =
         if status.leader == 0 { UNKNOWN.to_owned() } else { status.sessions.to_string() };
     say!(
-        "{} inodes  {}  {chunks} chunks  {under} under-replicated  {unreadable} unreadable  {deleting} being deleted  {sessions} sessions",
-        status.inodes,
+        "{}  {}  {}  {under} under-replicated  {unreadable} unreadable  {deleting} being deleted  {}",
+        out::counted(status.inodes, "inode"),
         out::size(status.bytes),
+        out::counted(chunks, "chunk"),
+        out::counted(sessions, "session"),
     );
     if status.counted_seconds > 0 {
         say!("chunk counts were updated {} s ago", status.counted_seconds);
@@ -58,7 +60,7 @@ fn of_cluster(status: &Status) {
     if let Some(it) = status.history.as_ref().filter(|it| it.trash_bytes + it.snapshots > 0) {
         let [trash, past] = [it.trash_bytes, it.snapshot_bytes].map(out::size);
         let snapshots = out::counted(it.snapshots, "snapshot");
-        say!("{trash} in the trash  at most {past} more retained by {snapshots}");
+        say!("{trash} in the trash  {snapshots} holding up to {past} more");
     }
     status.upkeep.iter().for_each(upkeep);
     for copy in status.history.iter().flat_map(|it| &it.copies) {

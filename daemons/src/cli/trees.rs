@@ -169,7 +169,7 @@ pub(super) struct UndoArgs {
     paths: Vec<PathBuf>,
     /// Restore from the snapshot with this name, or from the latest snapshot at or before a time
     /// such as `yesterday 14:00`
-    #[arg(long, value_name = "NAME|TIME")]
+    #[arg(long, visible_alias = "snapshot", value_name = "NAME|TIME")]
     to: Option<String>,
     /// With --to, delete files and directories that are not in the snapshot
     #[arg(long, requires = "to")]

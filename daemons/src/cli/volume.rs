@@ -123,7 +123,7 @@ fn table(volumes: Vec<Volume>) {
         };
         [one.volume.to_string(), path, one.claim.unwrap_or("-".to_owned())][..columns].to_vec()
     };
-    out::table(&["VOLUME", "PATH", "CLAIM"][..columns], volumes.into_iter().map(row));
+    out::table(&["ID", "PATH", "CLAIM"][..columns], volumes.into_iter().map(row));
 }
 
 async fn restore(common: &Common, dir: &Path, to: Option<&Path>) -> Result<(), Fail> {

@@ -51,8 +51,8 @@ pub(crate) struct Args {
     /// exit code 0 means the source and the target are identical
     #[arg(long, conflicts_with_all = ["verify", "move"])]
     exact: bool,
-    /// Also overwrite and delete entries that changed in the target, and let --delete remove most
-    /// of a target that has no record of an earlier pass
+    /// Also overwrite and delete entries that changed in the target, and allow --delete to remove
+    /// most of the target's contents even if no earlier pass is recorded
     #[arg(long, conflicts_with = "verify")]
     force: bool,
     /// Do not copy or delete entries that match this pattern, such as '*.tmp' or /scratch; can be

@@ -85,8 +85,8 @@ pub(crate) struct Args {
     /// With --restore: the encryption key file for an encrypted backup
     #[arg(long, value_name = "FILE", requires = "restore")]
     key: Option<PathBuf>,
-    /// With --restore: the epoch to start, if the cluster was restored or quorum was forced after
-    /// the backup was taken
+    /// With --restore: the new epoch number, needed if the cluster was restored or quorum was
+    /// forced after the backup was taken
     #[arg(long, value_name = "NUMBER", requires = "restore")]
     epoch: Option<u64>,
     /// With --restore: identity keys that were revoked after the backup was taken, as shown by
@@ -100,8 +100,8 @@ pub(crate) struct Args {
     /// Follow the master with this identity key, as printed by --restore or --alone
     #[arg(long, value_name = "KEY")]
     survivor: Option<String>,
-    /// Leave the cluster: unmount, drain and remove the chunkserver, and remove the master. To
-    /// remove only some of these, specify roles, or one mount with --mount
+    /// Leave the cluster: unmount the filesystem, drain and remove the chunkserver, and remove the
+    /// master. To remove only some roles, list them; to remove a single mount, use --mount
     #[arg(
         long, value_name = "ROLE", num_args = 0.., value_delimiter = ',', ignore_case = true,
         conflicts_with_all = ["new", "join", "join_file", "disk", "master_disk", "label", "advertise", "layout", "restore", "alone", "survivor", "observer"]

@@ -252,7 +252,7 @@ fn tell(
     let there =
         if present > 0 { format!("; {present} were already present") } else { String::new() };
     let text = format!(
-        "restored {} ({}) from backup {} of {}{there}",
+        "restored {} ({}) from backup {}, taken {}{there}",
         out::counted(names, "entry"),
         out::size(bytes),
         copy.number,

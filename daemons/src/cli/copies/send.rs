@@ -56,6 +56,12 @@ pub(crate) fn run(common: &Common, args: &Args) -> Result<(), Fail> {
             args.alert_after
         ))
     })?;
+    if args.export.is_dir() {
+        let why = "expected a credential file, not a directory: create one with `mooseng export \
+            create NAME --volume DIR --send`";
+        return Err(Fail::at(&args.export, why));
+    }
+
     // A second sender would harm no copy, but each would spoil the work of the other.
     let credential = File::open(&args.export);
     if credential.as_ref().is_ok_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock))) {
