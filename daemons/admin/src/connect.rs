@@ -50,7 +50,7 @@ fn restore<T: 'static>(reply: AnyReply) -> T {
 }
 
 /// What the user has said about the cluster to call. All of it may be left out.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Locator {
     /// Addresses of masters, as typed.
     pub masters: Vec<String>,

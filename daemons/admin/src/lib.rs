@@ -46,7 +46,7 @@ mod generated {
     include!("generated/client.rs");
 }
 
-pub use connect::{Locator, Masters, daemon_credential};
+pub use connect::{Kept, Locator, Masters, daemon_credential};
 pub use target::{Target, class_number, stats_of_mount};
 
 /// A request that names this user and machine, for the cluster's events.

@@ -9,7 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use mooseng_core::seam::rng;
 use mooseng_process::fail::Fail;
 use std::io::{ErrorKind, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use subtle::ConstantTimeEq;
@@ -35,15 +35,8 @@ impl Access {
 
     /// Validates the password file, or creates it with a random password if it is missing.
     pub(super) fn password_file(path: &Path) -> Result<Access, Fail> {
-        match std::fs::File::options().write(true).create_new(true).mode(0o600).open(path) {
-            Ok(mut file) => {
-                writeln!(file, "{}", rng::random_uuid())
-                    .and_then(|()| file.sync_all())
-                    .map_err(|error| Fail::at(path, error))?;
-                eprintln!("mooseng: generated a password in {}", path.display());
-            }
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-            Err(error) => return Err(bad_password_file(path, error)),
+        if !path.exists() {
+            create_password(path).map_err(|error| bad_password_file(path, error))?;
         }
 
         read_password(path)?;
@@ -118,6 +111,21 @@ fn basic_password(header: &[u8]) -> Option<Vec<u8>> {
     let decoded = BASE64_STANDARD.decode(encoded.trim_ascii()).ok()?;
     let colon = decoded.iter().position(|byte| *byte == b':')?;
     scheme.eq_ignore_ascii_case(b"Basic ").then(|| decoded[colon + 1..].to_vec())
+}
+
+/// The file appears with its content, so that a crash or a second service never finds it empty.
+fn create_password(path: &Path) -> std::io::Result<()> {
+    let absolute = std::path::absolute(path)?;
+    let mut draft = tempfile::NamedTempFile::new_in(absolute.parent().unwrap_or(&absolute))?;
+    writeln!(draft, "{}", rng::random_uuid())?;
+    draft.as_file().sync_all()?;
+
+    match draft.persist_noclobber(path) {
+        Ok(_) => eprintln!("mooseng: generated a password in {}", path.display()),
+        Err(lost) if lost.error.kind() == ErrorKind::AlreadyExists => {}
+        Err(failed) => return Err(failed.error),
+    }
+    Ok(())
 }
 
 fn read_password(path: &Path) -> Result<String, Fail> {

@@ -109,7 +109,7 @@ pub(crate) struct Dashboard {
     listener: TcpListener,
     tls: Option<Tls>,
     access: Access,
-    api: Api,
+    api: Arc<Api>,
     /// Its URL, including the secret if there is one.
     pub url: String,
 }
@@ -118,7 +118,7 @@ impl Dashboard {
     /// Validates the flags, and listens.
     pub(crate) async fn open(locator: &Locator, args: &Args) -> Result<Dashboard, Fail> {
         let tls = Tls::from_flags(args.cert.as_deref(), args.key.as_deref())?;
-        let api = Api::connect(locator)?;
+        let api = Api::new(locator)?;
 
         let address = args.address()?;
         let failed = |error| {
@@ -151,6 +151,7 @@ impl Dashboard {
         };
         let mut pages = self
             .api
+            .clone()
             .router()
             .route("/page.css", asset("text/css", include_str!("assets/page.css")));
         for (path, script) in SCRIPTS {
@@ -163,7 +164,10 @@ impl Dashboard {
             .route(&format!("{prefix}/"), index)
             .layer(middleware::from_fn_with_state(Arc::new(self.access), access::guard))
             .layer(middleware::map_response(add_headers));
-        http::serve(self.listener, self.tls, router).await
+        tokio::select! {
+            never = http::serve(self.listener, self.tls, router) => never,
+            never = self.api.follow_masters() => never,
+        }
     }
 }
 

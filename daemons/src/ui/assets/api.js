@@ -10,7 +10,7 @@ async function fetchJson(name) {
   try {
     const response = await fetch(url, { signal: AbortSignal.timeout(name === 'state' ? 20000 : 60000) });
     if (response.ok) return Object.assign(await response.json(), { receivedAt: new Date() });
-    return Object.assign(new Error(await response.text()), { isFromCluster: response.headers.has('mooseng-error') });
+    return Object.assign(new Error(await response.text()), { severity: response.headers.get('mooseng-error') });
   } catch {
     return new Error('cannot reach the dashboard server (mooseng ui)');
   }

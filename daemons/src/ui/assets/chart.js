@@ -39,7 +39,7 @@ function placed(node, side, percent) {
 
 function timeLabels({ start, end, x }) {
   const step = X_STEPS.find(seconds => (end - start) / seconds <= X_LABELS_MAX) ?? X_STEPS.at(-1);
-  const format = step < DAY ? { hour: '2-digit', minute: '2-digit' } : { month: 'short', day: 'numeric' };
+  const format = step < DAY ? { timeStyle: 'short' } : { month: 'short', day: 'numeric' };
   const zoneOffset = new Date().getTimezoneOffset() * 60;
 
   const labels = [];

@@ -66,7 +66,7 @@ function tiles(status) {
     tile('Available for files', ifCounted(size(status.free_bytes))),
     tile('Inodes', count(status.inodes)),
     tile('Chunkservers up', `${ifCounted(status.servers.filter(server => server.alive).length)} of ${status.servers.length}`),
-    tile('Mounts', status.leader ? count(status.sessions) : UNKNOWN),
+    tile('Clients', status.leader ? count(status.sessions) : UNKNOWN),
     tile('Metadata backup', known(status.upkeep, backupAge)));
 }
 
@@ -106,11 +106,12 @@ function backgroundJobs({ upkeep }) {
 
   const progress = (bytes, rate) => (rate ? `${size(rate)}/s, about ${duration(Math.ceil(bytes / rate))} left` : 'not progressing');
   const moving = progress(upkeep.balancing_bytes + upkeep.tiering_bytes + upkeep.moving_bytes, upkeep.moved_per_second);
+  const waiting = obstacle => (obstacle ? `waiting: ${obstacle}` : moving);
   const jobs = [
     ['Repair and drains', upkeep.repairing_bytes, progress(upkeep.repairing_bytes, upkeep.repaired_per_second)],
-    ['Rebalancing', upkeep.balancing_bytes, upkeep.balancing_obstacle || moving],
-    ['Tiering', upkeep.tiering_bytes, upkeep.tiering_obstacle || moving],
-    ['Compaction and conversion', upkeep.moving_bytes, upkeep.moving_obstacle || moving],
+    ['Rebalancing', upkeep.balancing_bytes, waiting(upkeep.balancing_obstacle)],
+    ['Tiering', upkeep.tiering_bytes, waiting(upkeep.tiering_obstacle)],
+    ['Compaction and conversion', upkeep.moving_bytes, waiting(upkeep.moving_obstacle)],
   ];
   const rows = jobs.filter(([, bytes]) => bytes).map(([name, bytes, state]) => [name, numeric(bytes, size), state]);
   return rows.length ? table({ title: 'Background jobs', columns: ['Job', 'Remaining', 'Progress'], rows }) : null;
@@ -187,7 +188,7 @@ function serverRow(server) {
 }
 
 function diskRow(server, disk) {
-  let state = disk.draining ? marked('warning', 'draining') : marked('ok', 'ok');
+  let state = disk.draining ? marked('warning', 'draining') : marked('ok', 'active');
   if (disk.failed) state = marked('critical', disk.missing ? 'missing' : 'failed');
 
   const lastScrub = known(disk.scrub_age_seconds, seconds => `${duration(seconds)} ago`);

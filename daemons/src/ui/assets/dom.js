@@ -13,6 +13,8 @@ export function el(tag, attributes, ...children) {
 
 export const marked = (kind, text) => el('span', { class: kind }, text);
 export const card = (title, ...content) => el('section', {}, el('h2', {}, title), ...content);
+// Messages mark commands with backticks.
+export const withCode = text => text.split('`').map((part, nth) => (nth % 2 ? el('code', {}, part) : part));
 export const faint = text => el('p', { class: 'faint' }, text);
 
 // Redraws the page after a click. The id lets the button keep the keyboard focus across redraws.

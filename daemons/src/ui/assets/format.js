@@ -9,7 +9,7 @@ export const count = number => (number < 10 ? +number.toFixed(2) : Math.round(nu
 export const plural = (number, noun) => `${count(number)} ${noun}${number === 1 ? '' : 's'}`;
 
 export function dateTime(seconds) {
-  return new Date(seconds * 1000).toLocaleString([], { dateStyle: 'short', timeStyle: 'medium' });
+  return new Date(seconds * 1000).toLocaleString([], { dateStyle: 'medium', timeStyle: 'medium' });
 }
 
 export function size(bytes) {

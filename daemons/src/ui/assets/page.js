@@ -2,7 +2,7 @@
 
 import { forget, load, responses } from './api.js';
 import { eventsPage, overviewPage, serversPage } from './cluster.js';
-import { el, marked } from './dom.js';
+import { el, marked, withCode } from './dom.js';
 import { loadPage, mountsPage, riskPage, volumesPage } from './tenants.js';
 
 const REFRESH_MS = 3000;
@@ -27,7 +27,7 @@ const currentPage = () => (PAGES.has(location.hash) ? location.hash : '#overview
 function healthOf(state) {
   if (!(state instanceof Error)) return state.status;
 
-  const severity = state.isFromCluster ? 'critical' : 'unknown';
+  const severity = state.severity ?? 'unknown';
   return { verdict: severity, problems: [{ severity, text: state.message, remedy: 'The state of the cluster is unknown. Retrying…' }] };
 }
 
@@ -37,7 +37,8 @@ function drawHealth() {
   for (const check of new Set(problems.map(problem => problem.check))) {
     const similar = problems.filter(problem => problem.check === check);
     for (const { severity, text, remedy } of similar.slice(0, PROBLEMS_PER_CHECK)) {
-      lines.push(el('p', {}, marked(severity, `${severity}: `), text, el('small', { class: 'faint' }, remedy)));
+      const label = severity === verdict ? null : marked(severity, `${severity}: `);
+      lines.push(el('p', {}, label, text, el('small', { class: 'faint' }, withCode(remedy))));
     }
     if (similar.length > PROBLEMS_PER_CHECK) lines.push(el('p', {}, `… and ${similar.length - PROBLEMS_PER_CHECK} similar problems`));
   }
@@ -64,7 +65,7 @@ function drawPage() {
     node.scrollLeft = scrolled.get(node.dataset.id) ?? 0;
     if (node.dataset.id === focused) node.focus({ preventScroll: true });
   }
-  footer.textContent = state instanceof Error ? '' : `Updated at ${state.receivedAt.toLocaleTimeString()}`;
+  footer.textContent = state instanceof Error ? '' : `Updated at ${state.receivedAt.toLocaleTimeString([], { timeStyle: 'long' })}`;
 }
 
 function showResponse() {

@@ -3,7 +3,7 @@
 import { forget, latest } from './api.js';
 import { placeholder } from './cluster.js';
 import { button, el, faint, marked } from './dom.js';
-import { count, duration, isKnown, known, layoutName, plural, size } from './format.js';
+import { count, dateTime, duration, isKnown, known, layoutName, plural, size } from './format.js';
 import { numeric, table, usage } from './table.js';
 
 const LOAD_COLUMNS = ['Metadata ops/s', 'Read/s', 'Write/s'];
@@ -18,7 +18,8 @@ function jobTable({ title, lastColumn, jobs }) {
     job.user ?? known(job.uid), numeric(job.requests_per_second), ...loadCells(job.per_second),
     job.host + (job.mounts > 1 ? ` +${job.mounts - 1}` : ''), known(job.program), known(job.job),
   ]);
-  return table({ title, columns: ['User', 'Requests/s', ...LOAD_COLUMNS, 'Host', 'Program', lastColumn], rows, ifEmpty: IDLE });
+  const note = jobs.some(job => !isKnown(job.uid)) ? 'A ? stands for a client\'s internal activity, or its least busy jobs.' : null;
+  return table({ title, columns: ['User', 'Requests/s', ...LOAD_COLUMNS, 'Host', 'Command', lastColumn], rows, note, ifEmpty: IDLE });
 }
 
 export function loadPage({ busiest, status }) {
@@ -41,10 +42,10 @@ export function mountsPage({ mounts, status }) {
     known(mount.version), known(mount.staged ?? mount.dir),
   ]);
   return [table({
-    title: 'Mounts',
-    columns: ['Mount', 'Host:pid', ...LOAD_COLUMNS, 'Open files', 'Locked files', 'Export', 'Version', 'Mount point'],
+    title: 'Clients',
+    columns: ['Client', 'Host:pid', ...LOAD_COLUMNS, 'Open files', 'Locked files', 'Export', 'Version', 'Mount point'],
     rows,
-    ifEmpty: status.leader ? 'None.' : 'The mounts are unknown without a leader.',
+    ifEmpty: status.leader ? 'None.' : 'The clients are unknown without a leader.',
   })];
 }
 
@@ -76,7 +77,7 @@ function volumeTable(status, { count: total, volumes }) {
   return table({
     title: 'Volumes',
     note: total > volumes.length ? `These are the first ${volumes.length} of ${count(total)} volumes. "mooseng volume list" shows all.` : null,
-    columns: ['Volume', 'Path', 'Used', 'Inodes', 'Rate limits', 'Off-site backups'],
+    columns: ['ID', 'Path', 'Used', 'Inodes', 'Rate limits', 'Off-site backups'],
     rows: [root, ...volumes].map(row),
   });
 }
@@ -103,7 +104,7 @@ function ownerQuotas(quotas) {
 function classTable(classes) {
   const storedAs = tier => layoutName(tier) + (tier.kind ? ` on ${tier.kind}` : '');
   const rows = classes.map(entry => [
-    entry.name + (entry.default ? ' (default)' : ''), storedAs(entry),
+    entry.name + (entry.default && entry.name !== 'default' ? ' (default)' : ''), storedAs(entry),
     entry.after ? `${storedAs(entry.after)} after ${duration(entry.after.seconds)}` : '-',
     entry.survive_region ? 'several regions' : entry.home || '-', entry.copies.join(', ') || '-',
   ]);
@@ -129,7 +130,7 @@ export function riskPage() {
     files.complete ? null : el('section', { class: 'warning' }, 'These lists are incomplete. "mooseng file at-risk" may show more.'),
     list('Unreadable files', files.unreadable),
     list('Files without redundancy', files.no_redundancy),
-    faint(`Scanned at ${files.receivedAt.toLocaleString()}.`),
+    faint(`Scanned at ${dateTime(files.receivedAt / 1000)}.`),
     rescan,
   ];
 }

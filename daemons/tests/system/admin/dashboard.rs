@@ -120,7 +120,7 @@ fn the_service_gives_nothing_away_without_the_current_password() {
     let longer = basic(&format!("anyone:{password}x"));
     let refusal = ask("/", "").1;
     for path in PATHS {
-        assert_eq!(ask(path, &login).0, 200, "{path}");
+        until(path, 10, || (ask(path, &login).0 == 200).then_some(()));
         for wrong in ["", &basic("anyone:"), &basic(&password), &longer, "Authorization: x\r\n"] {
             assert_eq!(ask(path, wrong), (401, refusal.clone()), "{path} {wrong}");
         }
@@ -131,6 +131,44 @@ fn the_service_gives_nothing_away_without_the_current_password() {
     assert_eq!(ask("/state", &basic(":another: pässword")).0, 200);
     fs::write(&file, "").unwrap();
     assert_eq!(ask("/state", &basic(":")).0, 500);
+}
+
+#[test]
+fn the_service_follows_the_masters_while_no_browser_is_open() {
+    let _turn = turn();
+    let mut cluster = Cluster::start("following", options(1, 2));
+    let dir = cluster.temp.path().to_owned();
+    let credential = dir.join("dashboard.credential");
+    cluster.admin(&format!("ca reader dashboard --out {}", credential.display()));
+    let mut command = cluster.command("mooseng");
+    let listen = format!("127.0.0.1:{}", free_ports(1));
+    command.arg("--credential").arg(&credential).args(["ui", "--listen", &listen]);
+    command.arg("--password-file").arg(dir.join("password"));
+    let _dashboard = cluster.run_beside("ui", &mut command);
+    let password = until("it listens", 30, || {
+        get(&listen, "any", "/")?;
+        fs::read_to_string(dir.join("password")).ok()
+    });
+
+    // The only master is replaced by one at another address.
+    let address = format!("127.0.0.1:{}", free_ports(2));
+    let mut command = cluster.command("mooseng-master");
+    command.arg("--data").arg(dir.join("successor")).args(["--listen", &address]);
+    command.arg("--join").arg(cluster.masters_flag());
+    let _successor = cluster.run_beside("successor", &mut command);
+    cluster.add_master(&address);
+    until("the credential lists the new master", 60, || {
+        let (_, found) = mooseng_process::credentials::load(&credential).ok()?;
+        found.roster().addresses().contains(&address).then_some(())
+    });
+    cluster.admin("master remove m1");
+    cluster.masters[0] = None;
+
+    let login = basic(&format!(":{}", password.trim()));
+    until("the dashboard shows the new leader", 60, || {
+        let (_, body) = get_with(&listen, "any", "/state", &login)?;
+        (serde_json::from_str::<Value>(&body).ok()?["status"]["leader"] == 2).then_some(())
+    });
 }
 
 #[test]
