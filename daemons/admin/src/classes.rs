@@ -249,8 +249,10 @@ impl Target {
 /// Reads a layout such as `4+2`.
 pub fn parse_layout(text: &str) -> Result<pb::Layout, Fail> {
     let bad = || {
-        Fail::usage(format!("`{text}` is neither a storage class nor a layout such as 1+1 (2 replicas), \
-             1+2 (3 replicas) or 4+2 (erasure coding)"))
+        Fail::usage(format!(
+            "`{text}` is neither a storage class nor a layout such as 1+1 (2 replicas), \
+             1+2 (3 replicas) or 4+2 (erasure coding)"
+        ))
     };
     let (data, parity) = text.split_once('+').ok_or_else(bad)?;
     let data: u32 = data.trim().parse().map_err(|_| bad())?;

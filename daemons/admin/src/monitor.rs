@@ -156,6 +156,9 @@ impl Status {
     /// all of them.
     pub fn select(&self, words: &[String]) -> Result<Vec<u64>, Fail> {
         let nodes = self.nodes(Role::Chunkserver);
+        let is_dead = |id| self.servers.iter().any(|it| it.server == id && it.state == "dead");
+        let not_dead = Vec::from_iter(nodes.iter().filter(|node| !is_dead(node.id)).cloned());
+
         let mut all = BTreeSet::new();
         for word in words.iter().map(|word| word.trim()) {
             let mut found = self.with_labels(word)?;
@@ -163,7 +166,12 @@ impl Status {
                 let named = self.find(Role::Chunkserver, word)?;
                 found = Vec::from_iter(nodes.contains(&named).then_some(named.id));
             } else if found.is_empty() {
-                found.extend(names::on_host(&nodes, word).iter().map(|node| node.id));
+                // A reinstalled host shares its name with its dead predecessor.
+                let mut named = names::on_host(&not_dead, word);
+                if named.is_empty() {
+                    named = names::on_host(&nodes, word);
+                }
+                found.extend(named.iter().map(|node| node.id));
             }
 
             if found.is_empty() {

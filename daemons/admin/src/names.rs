@@ -115,7 +115,10 @@ fn find(nodes: &[Node], role: Role, word: &str) -> Result<Node, Fail> {
 
     let noun = role.noun();
     let typed = plain(word);
-    match &on_host(nodes, word)[..] {
+    // A replacement may have its predecessor's name with a domain, and either may be meant.
+    let exact = on_host(nodes, word);
+    let is_meant = |node: &&Node| exact.contains(node) || node.is_named_loosely(word);
+    match &Vec::from_iter(nodes.iter().filter(is_meant))[..] {
         [one] => Ok((*one).clone()),
         [] => Err(Fail::usage(format!(
             "no {noun} has the ID, host name or address `{typed}`: see `{}`",
@@ -185,6 +188,8 @@ mod tests {
             (4, Some("twin"), "10.0.0.4:9422"),
             (5, None, "10.0.0.5:9422"),
             (6, Some("reinstalled"), "10.0.0.5:9500"),
+            (7, Some("moved"), "10.0.0.7:9422"),
+            (8, Some("moved.example.com"), "10.0.0.8:9422"),
         ];
         let nodes = servers.map(|(id, host, address)| Node {
             role: Role::Chunkserver,
@@ -212,7 +217,7 @@ mod tests {
 
     #[test]
     fn an_ambiguous_or_unknown_name_is_refused() {
-        for word in ["twin", "reinstalled", "10.0.0.5"] {
+        for word in ["twin", "reinstalled", "10.0.0.5", "moved", "moved.example.com"] {
             assert!(ids(word).unwrap_err().contains("matches several"), "{word}");
         }
         for word in ["store", "store1.example.org", ""] {

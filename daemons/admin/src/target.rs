@@ -81,7 +81,8 @@ impl Locator {
             return self.resolve_directory(path);
         }
         let failed = |why: &dyn std::fmt::Display| {
-            Fail::at(path, why).with_remedy("paths relative to the cluster's root must start with /")
+            Fail::at(path, why)
+                .with_remedy("paths relative to the cluster's root must start with /")
         };
         let real = std::fs::canonicalize(path).map_err(|error| failed(&error))?;
         self.on_mount(path, real)?.ok_or_else(|| failed(&"not on a MooseNG mount"))

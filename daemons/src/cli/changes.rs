@@ -70,7 +70,7 @@ pub(super) async fn feed(common: &Common, args: FeedArgs) -> Result<(), Fail> {
         }
     }
     let text = match feed.volume.as_deref().map(out::plain) {
-        None => format!("{}: not covered by a change feed", shown(&args.dir)),
+        None => format!("the change feed is off for {}", shown(&args.dir)),
         Some(volume) if feed.preparing => {
             format!("the leader is preparing the change feed of {volume}")
         }

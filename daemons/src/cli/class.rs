@@ -117,7 +117,9 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
             let chosen = target?.set_class(&class, existing).await?;
             let converts = |files| {
                 let files = out::counted(files, "file");
-                format!("; converting {files} in the background (see `mooseng status` for progress)")
+                format!(
+                    "; converting {files} in the background (see `mooseng status` for progress)"
+                )
             };
             let note = chosen.files.map(converts);
             let note = note.as_deref().unwrap_or("; to convert existing data too, add --existing");

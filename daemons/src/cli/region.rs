@@ -148,7 +148,7 @@ fn unreadable(common: &Common, files: &Unreadable, before: &str) {
     let paths = &files.unreadable;
     paths.iter().for_each(|path| say!("{}", path.replace(char::is_control, "?")));
     let more = if files.complete { "" } else { ", and there may be more" };
-    eprintln!("{before}{} files cannot be read{more}", paths.len());
+    eprintln!("{before}{} cannot be read{more}", out::counted(paths.len(), "file"));
 }
 
 #[cfg(test)]

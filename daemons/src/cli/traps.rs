@@ -63,12 +63,14 @@ impl QuotaChange<'_> {
             "/" => "the whole filesystem".to_owned(),
             volume => format!("the whole volume {volume}"),
         };
-        warn(&[
+        let lines = [
             format!("{dir} is not a volume, so this changed the limits of {whole}"),
             format!("to undo this, run: {undo}"),
-            "to limit only one directory, it must be a volume, which starts out empty:".to_owned(),
+            "to limit only this directory, move its contents out and make it a volume:".to_owned(),
             format!("  {} volume create {dir} && {again}", common.program()),
-        ]);
+        ];
+        // A file cannot become a volume.
+        warn(if self.dir.is_file() { &lines[..2] } else { &lines });
     }
 }
 

@@ -33,8 +33,8 @@ pub fn check_machine() -> Result<(), Fail> {
     let why = if !rustix::process::geteuid().is_root() {
         "setup changes this machine's services: run it as root"
     } else if !Path::new("/run/systemd/system").is_dir() {
-        "setup requires systemd, which is not running: use `mooseng init` instead, or try \
-         `mooseng dev`"
+        "setup requires systemd, which is not running: use `mooseng init` or `mooseng dev` for a \
+         cluster, and `mooseng send` for off-site backups"
     } else if property(&unit_of(NodeRole::Master), "LoadState") == "not-found" {
         "setup requires the systemd units from the mooseng package: install the package"
     } else {

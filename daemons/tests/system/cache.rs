@@ -94,6 +94,9 @@ fn the_cache_takes_no_file_that_another_user_can_read() {
             Mount { dir: dir.clone(), daemon: Some(cluster.run_beside("mount", &mut command)) };
         let daemon = mount.daemon.as_mut().unwrap();
         until("the mount is refused", 10, || (!daemon.running()).then_some(()));
-        assert!(daemon.log().contains("mooseng-cache.blocks belongs to another user"), "{prepare}");
+        assert!(
+            daemon.log().contains("mooseng-cache.blocks is owned by another user"),
+            "{prepare}"
+        );
     }
 }

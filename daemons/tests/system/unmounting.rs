@@ -81,7 +81,8 @@ fn an_unmount_fails_if_data_was_lost() {
                 daemon.log()
             }
         };
-        let report = "300000 bytes of closed files are not in their place; 1 files are rescued";
+        let report =
+            "300000 bytes of closed files are not saved at their original paths; 1 file was";
         assert!(said.contains(report), "{name}: {said}");
         if name != "signal" {
             assert!(mounted(&mount.dir), "{name}");

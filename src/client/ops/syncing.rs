@@ -60,7 +60,8 @@ impl fmt::Display for NotDurable {
         if self.rescued_files > 0 {
             let count = self.rescued_files;
             parts.push(format!(
-                "{count} files were rescued to {RESCUE_DIR}UID (see the client's log)"
+                "{count} {} rescued to {RESCUE_DIR}UID (see the client's log)",
+                if count == 1 { "file was" } else { "files were" }
             ));
         }
         if parts.is_empty() {

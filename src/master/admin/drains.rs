@@ -55,7 +55,7 @@ pub(super) async fn drain(
             let text = format!(
                 "chunkserver {server} is {}: its chunks are already rebuilt elsewhere \
                  automatically",
-                state.as_str_name()
+                if state == pb::ServerState::Dead { "dead" } else { "removed" }
             );
             Err(Failure::not_now(text))
         }

@@ -20,9 +20,12 @@ const OWNERS_MAX: usize = 4000;
 /// What the call does, for the list of events.
 pub(super) fn describe(request: &pb::QuotaRequest) -> Option<String> {
     let whose = request.owner.map(|it| format!("{} in ", Who(it.who))).unwrap_or_default();
-    request
-        .is_change()
-        .then(|| format!("changed the quota of {whose}/{}", String::from_utf8_lossy(&request.path)))
+    request.is_change().then(|| {
+        format!(
+            "changed the quota of {whose}the volume that contains /{}",
+            String::from_utf8_lossy(&request.path)
+        )
+    })
 }
 
 pub(super) async fn carry_out(

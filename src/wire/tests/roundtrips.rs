@@ -82,7 +82,7 @@ async fn every_refusal_code_reaches_the_caller() {
     }
     let request = pb::SealRequest::default();
     let refused = pool.call::<calls::Seal>(&address, &request, vec![], LONG).await;
-    assert!(refused.unwrap_err().to_string().contains("Seal (83) is not served here"));
+    assert!(refused.unwrap_err().to_string().contains("Seal (83) is not supported here"));
 }
 
 #[tokio::test]

@@ -152,7 +152,7 @@ fn a_drained_disk_can_be_taken_out_with_the_only_copies() {
     });
     let drain = format!("chunkserver drain s1 --disk {}/", first.display());
     assert!(cluster.refusal(&drain).contains("drain the whole chunkserver"));
-    assert!(cluster.refusal("chunkserver drain s1 --disk /none").contains("no disk /none"));
+    assert!(cluster.refusal("chunkserver drain s1 --disk /none").contains("no known disk /none"));
     let restart = |cluster: &mut Cluster, data: String, flags: &[&str]| {
         cluster.chunkservers[0].take().unwrap().stop();
         let mut command = cluster.command("mooseng-chunkserver");

@@ -53,7 +53,7 @@ fn a_quota_on_a_plain_directory_warns_with_a_command_that_undoes_it() {
     // The suggested command limits only that directory.
     let warning = run("$M quota home/ann* --bytes 1M");
     run(undo_command(&warning));
-    run(&format!("rmdir home/ann*; {}", warning.lines().last().unwrap()));
+    run(warning.lines().last().unwrap());
     assert_eq!(limits()["bytes_max"], 20 << 20);
     assert!(said(&mount, 0, "df -m --output=size home/ann*").ends_with(" 1\n"));
 }

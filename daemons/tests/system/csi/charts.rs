@@ -54,7 +54,7 @@ fn mistyped_and_contradictory_values_are_refused() {
         (
             "mooseng",
             "chunkserver.extraDisks[0].name=data,chunkserver.extraDisks[0].size=1Gi",
-            "taken",
+            "already in use",
         ),
         ("mooseng-csi", "storageClass.parameters.histroy=all", "histroy"),
         ("mooseng-csi", "storageClass.reclaimPolicy=retain", "reclaimPolicy"),

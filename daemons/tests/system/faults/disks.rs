@@ -195,7 +195,7 @@ fn a_disk_without_inodes_keeps_its_replicas_and_a_new_one_must_be_a_disk() {
     let refusal = |dir: &Path| {
         text(&cluster.tool(&format!("chunkserver add-disk s1 {}", dir.display())).stderr)
     };
-    assert!(refusal(&inside).contains("lies on a MooseNG mount"));
+    assert!(refusal(&inside).contains("is on a MooseNG mount"));
     assert!(refusal(&two.0).contains("a different directory is now at"));
     drop(above);
     fs::create_dir(&below).unwrap();

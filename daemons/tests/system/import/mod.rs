@@ -47,7 +47,7 @@ test "$(stat -c %b witness/new/sparse)" -lt 200
 rm -r state; import source ours/new; grep -q ' 0 copied' out
 touch -r source/first time; printf same-size 1<> source/first; touch -r time source/first
 rm -r source/a/b source/pipe; mkdir source/pipe
-fails 'first: the target has another content' source ours/new --verify
+fails 'first: the target has different contents' source ours/new --verify
 fails 'use --delete' source ours/new
 import source ours/new --delete; import source ours/new --verify; diff <(list source) <(list witness/new)
 import source ours/parts --part 1/2; import source witness/parts --part 2/2; diff <(list source) <(list ours/parts)
@@ -64,12 +64,12 @@ for time in 0.3 0.5 0.7 0.9; do killed $time source ours/top/new --move; done
 import source ours/top/new --move; test -z "$(find source ! -type d)"
 fails 'omit --delete' source ours/top/new --delete
 /usr/bin/python3 -c 'import os; os.getxattr("witness/top/new/c", "user.mooseng.moved")'
-fails 'files of --move' source ours/top --delete
+fails 'files moved by --move' source ours/top --delete
 echo later > source/first; fails 'may have moved' source ours/top/new --move
 list witness/top/new | diff before -
 "$MOOSENG" volume create ours/tight > out; "$MOOSENG" quota ours/tight --bytes 1M > out
 head -c 2M /dev/urandom | tee kept > source/large; import source ours/tight --move &
-until grep -q 'import waits' out; do kill -0 $!; sleep 0.1; done
+until grep -q 'waiting up to 30 minutes' out; do kill -0 $!; sleep 0.1; done
 "$MOOSENG" quota ours/tight --bytes none > lifted; wait $!; cmp kept witness/tight/large"#;
     run("move", lines);
 }
@@ -119,11 +119,11 @@ fn delete_has_a_preview_and_spares_the_target_of_another_source() {
 import source ours/new --exclude '*.snap*' --exclude /a/b/; test ! -e witness/new/a/b
 import source ours/new; list source > before; mv source away; mkdir -p source/logs; rm -r state
 import source ours/new --delete --dry-run; grep -q 'would delete: ours/new/a/b/7' out
-fails 'whether the source is mounted' source ours/new --delete
-import source ours/new; fails 'whether the source is mounted' source ours/new --delete
+fails 'source is mounted' source ours/new --delete
+import source ours/new; fails 'source is mounted' source ours/new --delete
 test -e witness/new/a/b/7
 import source ours/new --delete --force --exclude 7; test "$(find witness/new -type f | wc -l)" = 3
-fails 'give a pattern' source ours/new --exclude '[a'"#;
+fails 'specify a pattern' source ours/new --exclude '[a'"#;
     run("preview", lines);
 }
 
@@ -135,7 +135,7 @@ coproc /usr/bin/python3 "$TREE" map source/c/1 source/c/2; read -u "${COPROC[0]}
 touch -d tomorrow source/c/1; import source ours/new
 echo >&"${COPROC[1]}"; read -u "${COPROC[0]}"
 import source ours/new; cmp source/c/1 witness/new/c/1
-touch witness/new/more; fails 'only the target has it' source ours/new --exact; rm witness/new/more
+touch witness/new/more; fails 'exists only in the target' source ours/new --exact; rm witness/new/more
 import source ours/new --exact; diff <(list source) <(list witness/new)"#;
     run("times", lines);
 }
