@@ -57,7 +57,7 @@ pub(crate) struct Cli {
     #[arg(long, value_name = "LOST", num_args = 0.., value_delimiter = ',')]
     alone: Option<Vec<String>>,
     /// Instead of starting, write this stopped master's metadata to a backup file for `mooseng
-    /// restore`. The export stops before the first log entry that cannot be applied
+    /// restore`. The backup stops before the first log entry that cannot be applied
     #[arg(long, value_name = "FILE", conflicts_with_all = ["alone", "join"])]
     export: Option<PathBuf>,
     /// With --export: stop before the log entry with this index

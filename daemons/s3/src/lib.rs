@@ -65,10 +65,11 @@ pub struct ServeArgs {
     /// always included
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     pub domain: Vec<String>,
-    /// Remove incomplete multipart uploads that have received no part for this long [default: 7d]
+    /// Remove incomplete multipart uploads that have not received a new part for this long
+    /// [default: 7d]
     #[arg(long, value_name = "TIME")]
     pub upload_expiry: Option<String>,
-    /// Length of a "day" in the lifecycle rules stored through this gateway, for testing rules
+    /// For testing: the length of a "day" in lifecycle rules that are set through this gateway
     /// [default: 1d]
     #[arg(long, value_name = "TIME")]
     pub lifecycle_day: Option<String>,

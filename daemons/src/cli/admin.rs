@@ -10,7 +10,7 @@ use mooseng_process::out;
 
 #[derive(Subcommand)]
 pub(super) enum MasterCommand {
-    /// Make a master a voter after it has been started with --join
+    /// Promote a master that was started with --join to a voter
     Add {
         /// Address of the master, as HOST or HOST:PORT
         address: String,

@@ -57,8 +57,8 @@ pub(super) enum ExportCommand {
 pub(super) struct CreateArgs {
     /// Name of the new export
     name: String,
-    /// Volume to export, as a path on a mount or from the cluster's root directory; / is the whole
-    /// filesystem
+    /// Volume to export, as a path on a mount or relative to the cluster's root directory; / is the
+    /// whole filesystem
     #[arg(long, value_name = "DIR")]
     volume: PathBuf,
     #[command(flatten)]
@@ -67,8 +67,8 @@ pub(super) struct CreateArgs {
     /// volume; implies --root
     #[arg(long, conflicts_with_all = ["open", "ro", "no_root", "all_as", "from"])]
     manage: bool,
-    /// Create a credential for `mooseng send`, which may take snapshots of the volume; implies --ro
-    /// and --root
+    /// Create a credential for `mooseng send` that is allowed to take snapshots of the volume;
+    /// implies --ro and --root
     #[arg(long, conflicts_with_all = ["open", "manage", "rw", "no_root", "all_as"])]
     send: bool,
     /// Allow clients to mount without a credential from the addresses in --from

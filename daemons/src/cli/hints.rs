@@ -20,7 +20,7 @@ const fn hint(
 
 const LIST: &[&str] = &["list", "ls", "show", "get", "status"];
 
-const HINTS: [Hint; 18] = [
+const HINTS: [Hint; 20] = [
     hint("quota", LIST, "to list quotas, run `mooseng quota [DIR]`"),
     hint("quota", &["set", "create", "add"], "to set one, run `mooseng quota DIR --size SIZE`"),
     hint(
@@ -72,6 +72,16 @@ const HINTS: [Hint; 18] = [
         "class create",
         &["--replicas", "--copies"],
         "specify a layout instead: for 3 replicas, run `mooseng class create NAME 1+2`",
+    ),
+    hint(
+        "class set",
+        &["--replicas", "--copies"],
+        "for 3 replicas, run `mooseng class set PATH 1+2`",
+    ),
+    hint(
+        "send",
+        &["--encrypt"],
+        "backups are always encrypted; `mooseng key FILE` generates the key for --key",
     ),
     hint("class set", &["--recursive", "-r", "-R"], "to include existing files, use --existing"),
     hint("", &["mount"], "to mount, run `mooseng-mount CREDENTIAL DIR`"),
@@ -139,17 +149,28 @@ pub(super) fn improve(mut error: clap::Error, program: &Command, words: &[String
             let names = Vec::from_iter(line.command.get_subcommands().map(Command::get_name));
             format!("the subcommands of `{}` are: {}", line.path, names.join(", "))
         }
-        // An unknown long flag is far more often a wrong guess than a value that needs `--`.
-        (None, ErrorKind::UnknownArgument) => {
-            let typed = error.get(ContextKind::InvalidArg).map(ContextValue::to_string);
-            if typed.is_some_and(|typed| typed.starts_with("--")) {
-                error.remove(ContextKind::Suggested);
-            }
-            return error;
-        }
+        (None, ErrorKind::UnknownArgument) => return without_far_fetched_tips(error),
         (None, _) => return error,
     };
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    error
+}
+
+/// Keeps only a suggested flag that begins like the typed one.
+fn without_far_fetched_tips(mut error: clap::Error) -> clap::Error {
+    let text = |kind| error.get(kind).map(ContextValue::to_string).unwrap_or_default();
+    let typed = text(ContextKind::InvalidArg);
+    let suggested = text(ContextKind::SuggestedArg);
+
+    // An unknown long flag is far more often a wrong guess than a value that needs `--`.
+    if typed.starts_with("--") {
+        error.remove(ContextKind::Suggested);
+    }
+    if typed.get(.."--x".len()) != suggested.get(.."--x".len()) {
+        error.remove(ContextKind::SuggestedArg);
+        // The usage line includes the suggestion as if it were required.
+        error.remove(ContextKind::Usage);
+    }
     error
 }
 
@@ -185,6 +206,8 @@ mod tests {
         assert!(refusal("volume create x --quota=1G").contains("mooseng quota DIR"));
         assert!(refusal("file where x").contains("info, scrub, at-risk"));
         assert!(!refusal("undo x --unknown").contains("as a value"));
+        assert!(!refusal("class list --replicas 3").contains("--grpc"));
+        assert!(refusal("quota x --write-rate 1M").contains("'--write'"));
     }
 
     #[test]

@@ -148,8 +148,8 @@ enum Command {
     },
     /// Show the cluster's event log
     ///
-    /// The log records leader changes, administrative commands, and when problems were raised and
-    /// resolved.
+    /// The log records leader changes, administrative commands, and the start and end of each
+    /// problem.
     Events {
         /// Show only the last COUNT events [default: all; the masters keep 4,096]
         #[arg(long, short = 'n', value_name = "COUNT")]
@@ -224,8 +224,8 @@ enum Command {
     History(snapshot::HistoryArgs),
     /// Show or set a volume's quotas and rate limits
     ///
-    /// Limits always apply to a whole volume. To limit a single directory, create it with `mooseng
-    /// volume create`.
+    /// Limits always apply to a whole volume. To limit a single directory, create it as a volume
+    /// with `mooseng volume create`.
     Quota(usage::QuotaArgs),
     /// Prefetch files into a mount's local disk cache
     Warm {

@@ -34,8 +34,8 @@ pub(super) struct RestoreArgs {
     /// was taken [default: the backup's epoch plus 1]
     #[arg(long, value_name = "NUMBER")]
     epoch: Option<u64>,
-    /// Identity keys to revoke again because they were revoked after the backup was taken, as shown
-    /// by `mooseng ca list`
+    /// Identity keys (as shown by `mooseng ca list`) that were revoked after the backup was taken
+    /// and must be revoked again
     #[arg(long, value_delimiter = ',', value_name = "KEY")]
     revoke: Vec<String>,
     /// Encryption key file, if the backup is encrypted

@@ -29,7 +29,7 @@ pub(super) enum S3Command {
         #[arg(long)]
         public: bool,
     },
-    /// Release a bucket name's public URLs
+    /// Release the public URLs reserved for a bucket name
     ///
     /// Another volume can then publish a bucket with that name.
     Release {

@@ -15,7 +15,7 @@ pub(super) enum SnapshotCommand {
     ///
     /// The snapshot appears under `.snapshots` in every directory.
     Create {
-        /// Any path in the volume, on a mount or from the cluster's root directory
+        /// Any path in the volume, on a mount or relative to the cluster's root directory
         dir: PathBuf,
         /// Name of the snapshot [default: the current time]
         name: Option<String>,

@@ -133,7 +133,10 @@ fn upkeep(upkeep: &mooseng_admin::backups::Upkeep) {
         0 => "freed immediately".to_owned(),
         seconds => format!("kept for {}", span(seconds)),
     };
-    say!("{}  deleted data is {kept}", backup.as_deref().unwrap_or("no metadata backup"));
+    say!(
+        "{}  data purged from the trash is {kept}",
+        backup.as_deref().unwrap_or("no metadata backup")
+    );
     let moves = |obstacle: &str| match (obstacle, upkeep.move_bytes_per_second) {
         ("", 0) => "; data movement is paused".to_owned(),
         ("", limit) => format!(", at up to {}/s", out::size(limit)),

@@ -147,7 +147,7 @@ pub(super) async fn quota(common: &Common, args: QuotaArgs) -> Result<(), Fail> 
     }
     if !common.json && all.iter().any(|it| it.per_second.is_some()) {
         say!("");
-        let header = ["VOLUME", "OPS/S", "READ/S", "WRITTEN/S", "LIMITED CLIENTS"];
+        let header = ["VOLUME", "MAX OPS/S", "MAX READ/S", "MAX WRITE/S", "LIMITED CLIENTS"];
         out::table(&header, all.iter().filter_map(rates_row));
     }
     Ok(())

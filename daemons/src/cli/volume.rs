@@ -17,7 +17,8 @@ const REMOVED_WITHIN_MS: u32 = 2000;
 pub(super) enum VolumeCommand {
     /// Create a volume from a new or empty directory
     Create {
-        /// Directory for the volume, as a path on a mount or from the cluster's root directory
+        /// Directory for the volume, as a path on a mount or relative to the cluster's root
+        /// directory
         dir: PathBuf,
         /// Owner and group of the directory; without this flag, a new directory is owned by root
         #[arg(long, value_name = "UID:GID")]
@@ -27,18 +28,18 @@ pub(super) enum VolumeCommand {
     ///
     /// Without --recursive, the volume must be empty and have no exports or snapshots.
     Remove {
-        /// Volume, as a path on a mount or from the cluster's root directory
+        /// Volume, as a path on a mount or relative to the cluster's root directory
         dir: PathBuf,
         /// Also remove the volume's files and nested volumes; they are moved to the trash in the
-        /// background, and named snapshots are kept
+        /// background, and manual and scheduled snapshots are kept
         #[arg(long, short)]
         recursive: bool,
     },
     /// Clone a volume or one of its snapshots without copying data
     Clone {
-        /// Volume to clone, as a path on a mount or from the cluster's root directory
+        /// Volume to clone, as a path on a mount or relative to the cluster's root directory
         source: PathBuf,
-        /// New volume, as a path on a mount or from the cluster's root directory
+        /// New volume, as a path on a mount or relative to the cluster's root directory
         dir: PathBuf,
         /// Clone this snapshot of the source volume
         #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
@@ -48,7 +49,7 @@ pub(super) enum VolumeCommand {
     ///
     /// Restores a volume after `volume remove --recursive`, without copying data.
     Restore {
-        /// Former path of the volume, on a mount or from the cluster's root directory
+        /// Former path of the volume, on a mount or relative to the cluster's root directory
         dir: PathBuf,
         /// Restore to this path instead; required while the old directory still exists because of
         /// its snapshots
@@ -57,14 +58,14 @@ pub(super) enum VolumeCommand {
     },
     /// Show a volume's state, usage, snapshots and exports
     Show {
-        /// Volume, as a path on a mount or from the cluster's root directory
+        /// Volume, as a path on a mount or relative to the cluster's root directory
         dir: PathBuf,
     },
     /// Enable POSIX ACLs in a volume and its nested volumes
     ///
     /// Once the first ACL is set, clients older than version 0.3.0 can no longer use the volume.
     Acls {
-        /// Volume, as a path on a mount or from the cluster's root directory; / is the whole
+        /// Volume, as a path on a mount or relative to the cluster's root directory; / is the whole
         /// filesystem
         dir: PathBuf,
     },
@@ -178,7 +179,14 @@ fn describe(it: &Details) -> String {
         ("claim", it.volume.claim.clone()),
         ("problem", it.problem.clone()),
         ("source", it.source.clone()),
-        ("used", Some(format!("{} in {} inodes", out::size(it.used_bytes), it.used_inodes))),
+        (
+            "used",
+            Some(format!(
+                "{} in {}",
+                out::size(it.used_bytes),
+                out::counted(it.used_inodes, "inode")
+            )),
+        ),
         ("quota", it.quota_bytes.map(out::size)),
         ("snapshots", list(&it.snapshots)),
         ("exports", list(&it.exports)),

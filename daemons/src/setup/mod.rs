@@ -97,7 +97,7 @@ pub(crate) struct Args {
     /// master. Specify the lost regions, or the lost masters if they have no region, such as m1,m2
     #[arg(long, value_name = "LOST", value_delimiter = ',', conflicts_with_all = ["new", "join", "join_file", "restore", "survivor"])]
     alone: Vec<String>,
-    /// Follow the master with this identity key, as printed by --restore or --alone
+    /// Switch to the master with this identity key, as printed by --restore or --alone
     #[arg(long, value_name = "KEY")]
     survivor: Option<String>,
     /// Leave the cluster: unmount the filesystem, drain and remove the chunkserver, and remove the

@@ -54,7 +54,7 @@ pub(crate) struct Args {
     /// missing, it is created with a random password
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// Address to listen on, HOST or HOST:PORT. Any address but loopback needs --cert or
+    /// Address to listen on, HOST or HOST:PORT. A non-loopback address requires --cert or
     /// --allow-http [default: 127.0.0.1:9430]
     #[arg(long, value_name = "ADDR", requires = "password_file", conflicts_with = "port")]
     listen: Option<String>,

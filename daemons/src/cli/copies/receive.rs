@@ -24,10 +24,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TIME")]
     pub(super) at: Option<String>,
     /// Use the backup with this number, as shown by --list
-    #[arg(long, value_name = "NUMBER", conflicts_with = "at")]
+    #[arg(long, visible_alias = "backup", value_name = "NUMBER", conflicts_with = "at")]
     pub(super) copy: Option<u64>,
     /// Restore only this file or directory, given relative to the volume's root
-    #[arg(long, value_name = "PATH", conflicts_with_all = ["list", "verify"])]
+    #[arg(long, visible_alias = "path", value_name = "PATH", conflicts_with_all = ["list", "verify"])]
     pub(super) only: Option<PathBuf>,
     /// Overwrite existing files in the target; files that are not in the backup are kept
     #[arg(long, conflicts_with_all = ["list", "verify"])]

@@ -200,7 +200,7 @@ fn only_its_owner_chooses_the_class_of_a_sticky_directory() {
     assert!(!said(&here, 0, "./mooseng class get tmp").contains("single"));
     for (uid, dir) in [(ANN, "tmp"), (0, "tmp"), (EVE, "team")] {
         let line = said(&here, uid, &format!("./mooseng class set {dir} single"));
-        assert_eq!(line, format!("{dir}: single\n"));
+        assert!(line.starts_with(&format!("{dir}: single;")), "{line}");
     }
 }
 

@@ -154,7 +154,7 @@ fn a_deleted_claim_comes_back_from_the_trash_without_a_copy() {
         driver.ask("DeleteVolume", deletion(id)).unwrap();
         until("the files have gone", 30, || {
             let shown = driver.cluster.tool(&format!("volume show /k8s/{id}"));
-            (!shown.status.success() || text(&shown.stdout).contains(" 1 inode ")).then_some(())
+            (!shown.status.success() || text(&shown.stdout).contains(" 1 inode\n")).then_some(())
         });
     };
     driver.create(claim("a", 1 << 30));

@@ -37,8 +37,8 @@ pub(crate) struct Args {
     /// repository is empty
     #[arg(long, value_name = "FILE")]
     key: PathBuf,
-    /// Volume to back up, as a path on a mount or from the cluster's root directory; if omitted,
-    /// this machine only prunes
+    /// Volume to back up, as a path on a mount or relative to the cluster's root directory; if
+    /// omitted, this machine only prunes
     #[arg(long, value_name = "DIR")]
     volume: Option<PathBuf>,
     /// Interval between the end of one backup and the start of the next
