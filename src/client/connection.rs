@@ -27,22 +27,6 @@ pub async fn connect(
     connect_after_restore(credential, limits, &survivor).await
 }
 
-/// The place of a credential file, which the client rewrites when the masters change. Root leaves the file
-/// to its owner if the directory is that user's too, as with the credential of a service.
-#[cfg(not(feature = "sim"))]
-fn place_of(
-    credential: &std::path::Path,
-) -> std::io::Result<mooseng_core::trust::credential::Place> {
-    let mut place = mooseng_core::trust::credential::Place::at(credential)?;
-    let file = seam::paths::system().real(credential);
-    let dir = file.with_file_name("");
-    let owner = |path| seam::paths::system().stat_target(path).map(|found| found.uid).ok();
-    if owner(&file).is_some_and(|uid| Some(uid) == owner(&dir)) {
-        place.disk = seam::real::RealDisk::open(&dir)?.for_its_owner(false)?;
-    }
-    Ok(place)
-}
-
 /// [`connect`] that also trusts the restored master with the key `survivor`, unless that is empty.
 #[cfg(not(feature = "sim"))]
 pub async fn connect_after_restore(
@@ -51,11 +35,13 @@ pub async fn connect_after_restore(
     survivor: &str,
 ) -> std::io::Result<Arc<Client>> {
     use crate::{ClientConfig, ConnectError};
+    use mooseng_core::trust::credential::{Ownership, Place};
     use std::io::{Error, ErrorKind};
     let failed = |kind, why: &dyn std::fmt::Display| {
         Error::new(kind, format!("{}: {why}", credential.display()))
     };
-    let place = place_of(credential).map_err(|error| failed(error.kind(), &error))?;
+    let place =
+        Place::at(credential, Ownership::Keep).map_err(|error| failed(error.kind(), &error))?;
     if place.load().map_err(|why| Error::new(ErrorKind::InvalidData, why))?.is_none() {
         return Err(failed(
             ErrorKind::NotFound,

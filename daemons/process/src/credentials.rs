@@ -4,7 +4,7 @@ use crate::config::{Config, address};
 use crate::fail::Fail;
 use mooseng_admission::{Admission, Shelf, waiting_line};
 use mooseng_core::pb::{Credential, JoinToken, NodeRole};
-use mooseng_core::trust::credential::{FILE, Place};
+use mooseng_core::trust::credential::{FILE, Ownership, Place};
 use mooseng_core::trust::token::is_token;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -51,19 +51,24 @@ pub fn joining(
     ))
 }
 
-/// The place of a credential file, which need not exist. Symbolic links are followed.
+/// The place for a new credential file. Symbolic links are followed.
 pub fn place(path: &Path) -> Result<Place, Fail> {
+    place_with(path, Ownership::Take)
+}
+
+fn place_with(path: &Path, ownership: Ownership) -> Result<Place, Fail> {
     let failed =
         |error| Fail::new(format!("{}: {error}; specify a credential file", path.display()));
-    Place::at(path).map_err(failed)
+    Place::at(path, ownership).map_err(failed)
 }
 
 /// Reads a credential file that must exist.
 pub fn load(path: &Path) -> Result<(Place, Credential), Fail> {
-    let place = place(path)?;
+    let place = place_with(path, Ownership::Keep)?;
     let missing = || {
         Fail::new(format!(
-            "{}: no such credential file; create one with `mooseng export create`",
+            "{}: no such credential file; create one with `mooseng export create`, or for \
+             monitoring with `mooseng ca reader`",
             path.display()
         ))
     };

@@ -115,6 +115,15 @@ impl std::fmt::Display for Place {
     }
 }
 
+/// Who owns a credential file after root has replaced it.
+#[derive(Clone, Copy)]
+pub enum Ownership {
+    /// Root. A new secret must not go to a user who merely had a file of that name.
+    Take,
+    /// The previous owner, who must still be able to read an update of their own credential.
+    Keep,
+}
+
 static MAY_BE_READABLE: AtomicBool = AtomicBool::new(false);
 
 /// Lets this process use credentials that other users can read, as the secrets of containers often
@@ -126,11 +135,17 @@ pub fn allow_readable() {
 impl Place {
     /// The place of a file of this machine, which need not exist. Symbolic links are followed.
     #[cfg(not(feature = "sim"))]
-    pub fn at(path: &std::path::Path) -> io::Result<Place> {
+    pub fn at(path: &std::path::Path, ownership: Ownership) -> io::Result<Place> {
         let real = path.canonicalize().or_else(|_| std::path::absolute(path))?;
         let name = real.file_name().and_then(|name| name.to_str());
         let (dir, name) = real.parent().zip(name).ok_or(io::ErrorKind::InvalidFilename)?;
-        Ok(Place { disk: crate::seam::real::RealDisk::open(dir)?, name: name.to_owned() })
+
+        let dir = crate::seam::real::RealDisk::open(dir)?;
+        let disk = match ownership {
+            Ownership::Take => dir,
+            Ownership::Keep => dir.for_owner_of(name)?,
+        };
+        Ok(Place { disk, name: name.to_owned() })
     }
 
     /// The file of the daemon that owns this data directory.

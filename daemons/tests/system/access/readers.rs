@@ -3,6 +3,7 @@
 
 use crate::common::cluster::{Cluster, Options, count};
 use crate::common::{free_ports, refused, text, turn, until};
+use std::os::unix::fs::MetadataExt;
 
 #[test]
 fn a_reader_sees_the_state_and_gets_nothing_else() {
@@ -76,4 +77,22 @@ fn only_invited_daemons_get_a_vote_and_the_status() {
     assert!(succeeds("invite", "events"));
     assert!(!succeeds("invite", "token master"));
     assert!(!succeeds("token", "events"));
+}
+
+#[test]
+fn a_credential_keeps_its_owner_when_root_updates_it() {
+    let _turn = turn();
+    let cluster = Cluster::start("owned", Options::new(1, 2));
+    let file = cluster.temp.path().join("nagios.credential");
+    cluster.admin(&format!("ca reader nagios --out {}", file.display()));
+    std::os::unix::fs::chown(&file, Some(1234), Some(5678)).unwrap();
+    let before = std::fs::read(&file).unwrap();
+
+    cluster.admin("ca rotate");
+    until("the file is updated", 30, || {
+        cluster.tool(&format!("--credential {} health", file.display()));
+        (std::fs::read(&file).unwrap() != before).then_some(())
+    });
+    let updated = std::fs::metadata(&file).unwrap();
+    assert_eq!((updated.uid(), updated.gid()), (1234, 5678));
 }

@@ -61,12 +61,19 @@ impl RealDisk {
     /// the directory's owner, so that the service can open them later. btrfs compresses neither
     /// files that overwrite in place nor direct writes, so a disk that `is_compressed` has none.
     pub fn for_its_owner(&self, is_compressed: bool) -> io::Result<Arc<RealDisk>> {
-        let stat = rustix::fs::fstat(&self.root)?;
-        let owner = (rustix::process::geteuid().is_root() && stat.st_uid != 0)
-            .then(|| (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid)));
+        let owner = owner_to_keep(&rustix::fs::fstat(&self.root)?);
         let root = self.root.try_clone()?;
         let path = self.path.clone();
         Ok(Arc::new(RealDisk { root, path, is_shared: false, owner, is_compressed }))
+    }
+
+    /// The same directory, for replacing this file, which need not exist. If root replaces it, it
+    /// keeps its owner, so that the owner can still read it.
+    pub fn for_owner_of(&self, name: &str) -> io::Result<Arc<RealDisk>> {
+        let stat = rustix::fs::statat(&self.root, name, AtFlags::SYMLINK_NOFOLLOW);
+        let owner = stat.ok().as_ref().and_then(owner_to_keep);
+        let root = self.root.try_clone()?;
+        Ok(Arc::new(RealDisk { root, path: self.path.clone(), owner, ..*self }))
     }
 
     /// A failure is no error, because some file systems let not even root change owners.
@@ -135,6 +142,12 @@ fn make_durable_dir(path: &Path) -> io::Result<()> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     rustix::fs::fsync(rustix::fs::open(parent, flags, Mode::empty())?)?;
     Ok(())
+}
+
+/// The owner of a file, if that is another user and this process is root.
+fn owner_to_keep(stat: &rustix::fs::Stat) -> Option<(Uid, Gid)> {
+    (rustix::process::geteuid().is_root() && stat.st_uid != 0)
+        .then(|| (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid)))
 }
 
 impl Disk for RealDisk {
