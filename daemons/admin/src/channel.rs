@@ -87,6 +87,12 @@ impl Login {
         }
     }
 
+    /// The addresses of the masters that the credential lists.
+    pub fn listed_masters(&self) -> Vec<String> {
+        let listed = |keeper: &Keeper| keeper.pool().trust().credential().roster().addresses();
+        self.keeper.as_ref().map(listed).unwrap_or_default()
+    }
+
     /// The masters want another credential than the program has shown. Returns whether it has shown
     /// one; then it goes on without.
     pub fn refused(&mut self) -> Result<bool, Fail> {

@@ -69,7 +69,7 @@ pub struct Locator {
 /// The connection of the last call, and until when further calls use it. Handshakes cost several
 /// times as much as a call.
 pub type Kept = Arc<Mutex<Option<(Client, Mono)>>>;
-/// After this time a new credential counts, and a master that has gone silent holds no call up.
+/// After this time a new credential counts, and new calls avoid a master that has gone silent.
 const KEPT_FOR: Duration = Duration::from_secs(2);
 
 impl Locator {
@@ -228,6 +228,27 @@ impl Masters {
         Box::pin(async move {
             self.login.lock().await.update().await;
         })
+    }
+
+    /// The addresses of the masters in the credential that the last call has used.
+    pub async fn listed_masters(&self) -> Vec<String> {
+        self.login.lock().await.listed_masters()
+    }
+
+    /// Also tries these masters, after the others. Does nothing if the user named gRPC services,
+    /// because the masters' own addresses may then be unreachable.
+    pub fn or_else(mut self, masters: &[String]) -> Masters {
+        if self.services.iter().any(|service| service.master.is_none()) {
+            return self;
+        }
+        for master in masters {
+            let Ok(grpc) = address::grpc_of(master) else { continue };
+            if self.services.iter().all(|service| service.grpc != grpc) {
+                self.services.push(Service { master: Some(master.clone()), grpc });
+                self.login.get_mut().masters.push(master.clone());
+            }
+        }
+        self
     }
 
     /// Makes a call about identity, volumes or exports.

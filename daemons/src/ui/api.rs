@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use mooseng_admin::{Kept, Locator, Masters};
 use mooseng_core::limits::Limits;
+use mooseng_core::seam::Mutex;
 use mooseng_process::fail::Fail;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -22,10 +23,14 @@ const LISTED_MAX: usize = 500;
 const ERROR_HEADER: &str = "mooseng-error";
 /// For how long all browser tabs get the same status.
 const STATE_MAX_AGE: Duration = Duration::from_secs(1);
+/// Longest wait for the status. A browser waits longer, and so learns that the masters are at fault.
+const STATE_DEADLINE: Duration = Duration::from_secs(15);
 
 /// Queries the masters on behalf of browsers.
 pub(super) struct Api {
     locator: Locator,
+    /// The masters that were last known, which may have replaced those that the user named.
+    known_masters: Mutex<Vec<String>>,
     /// The latest status and when it arrived. Tabs that ask meanwhile wait for the same query, so a
     /// slow master delays them once, not once per tab.
     latest_state: tokio::sync::Mutex<Option<(Instant, Result<Value, QueryError>)>>,
@@ -48,14 +53,24 @@ impl Api {
     /// Fails if the credential or the configuration is unusable.
     pub(super) fn new(locator: &Locator) -> Result<Arc<Api>, Fail> {
         locator.connect()?;
-        let locator = Locator { kept: Some(Kept::default()), ..locator.clone() };
-        Ok(Arc::new(Api { locator, latest_state: Default::default() }))
+        Ok(Arc::new(Api {
+            locator: locator.clone(),
+            known_masters: Mutex::default(),
+            latest_state: Default::default(),
+        }))
     }
 
-    /// Reads the credential anew for each query, because it lists the current masters.
+    /// Reads the credential anew for each query, because it may have been replaced. Only the calls
+    /// of one query share a connection, so that a master that hangs later holds up no other query.
+    fn connect(&self, no_wait: bool) -> Result<Masters, Fail> {
+        let locator = Locator { kept: Some(Kept::default()), no_wait, ..self.locator.clone() };
+        let masters = locator.connect()?;
+        Ok(masters.or_else(&self.known_masters.lock()))
+    }
+
     fn masters(&self) -> Result<Masters, QueryError> {
         let unknown = |fail: Fail| QueryError { severity: "unknown", text: fail.to_string() };
-        self.locator.connect().map_err(unknown)
+        self.connect(self.locator.no_wait).map_err(unknown)
     }
 
     /// Fails unless a master responds and accepts the credential.
@@ -66,12 +81,13 @@ impl Api {
     /// Keeps the credential's list of masters current, whether or not a browser is open. Otherwise
     /// the dashboard would be locked out once most masters have been replaced.
     pub(super) async fn follow_masters(&self) -> Infallible {
-        let locator = Locator { kept: None, no_wait: true, ..self.locator.clone() };
         let refresh = async || {
-            let masters = locator.connect()?;
+            let masters = self.connect(true)?;
             // The first call selects the user's credential for this cluster.
             masters.list_classes().await?;
             masters.update_credential().await;
+            let listed = masters.listed_masters().await;
+            *self.known_masters.lock() = listed;
             Ok::<(), Fail>(())
         };
 
@@ -134,7 +150,12 @@ async fn state(State(api): State<Arc<Api>>) -> Response {
             return state.clone();
         }
 
-        let state = api.query_state().await;
+        let late = |_| {
+            let seconds = STATE_DEADLINE.as_secs();
+            Err(Fail::new(format!("no master answered within {seconds} s")).into())
+        };
+        let state = tokio::time::timeout(STATE_DEADLINE, api.query_state()).await;
+        let state = state.unwrap_or_else(late);
         *latest = Some((Instant::now(), state.clone()));
         state
     })

@@ -17,7 +17,7 @@ use mooseng_process::fail::Fail;
 use mooseng_process::tls::Tls;
 use mooseng_process::{http, logging, out, say, signals};
 use std::convert::Infallible;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
@@ -88,6 +88,7 @@ pub(crate) async fn run(locator: Locator, json: bool, args: &Args) -> Result<(),
     let locator = Locator { no_wait: locator.no_wait || is_service, ..locator };
     let dashboard = Dashboard::open(&locator, args).await?;
     if is_service {
+        locator.credential.as_deref().map(require_replaceable).transpose()?;
         let log = mooseng_process::config::Config::load(locator.config.as_deref())?.log;
         logging::start(&log)?;
         signals::reopen_log_at_hangup(locator.config.as_deref(), log)?;
@@ -102,6 +103,18 @@ pub(crate) async fn run(locator: Locator, json: bool, args: &Args) -> Result<(),
         say!("{}", dashboard.url);
     }
     match dashboard.serve().await {}
+}
+
+/// A service that cannot record changes to the masters would be locked out months later.
+fn require_replaceable(credential: &Path) -> Result<(), Fail> {
+    let probe = || tempfile::tempfile_in(std::fs::canonicalize(credential)?.with_file_name("."));
+    probe().map(drop).map_err(|error| {
+        Fail::usage(format!(
+            "{}: cannot write to its directory: {error}; the dashboard updates this file when the \
+             masters change, so copy it to a writable directory",
+            credential.display()
+        ))
+    })
 }
 
 /// A dashboard that listens, but does not serve yet.

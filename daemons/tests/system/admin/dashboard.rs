@@ -144,6 +144,7 @@ fn the_service_follows_the_masters_while_no_browser_is_open() {
     let listen = format!("127.0.0.1:{}", free_ports(1));
     command.arg("--credential").arg(&credential).args(["ui", "--listen", &listen]);
     command.arg("--password-file").arg(dir.join("password"));
+    command.args(["--masters", &cluster.masters_flag()]);
     let _dashboard = cluster.run_beside("ui", &mut command);
     let password = until("it listens", 30, || {
         get(&listen, "any", "/")?;
