@@ -167,11 +167,10 @@ impl Status {
                 found = Vec::from_iter(nodes.contains(&named).then_some(named.id));
             } else if found.is_empty() {
                 // A reinstalled host shares its name with its dead predecessor.
-                let mut named = names::on_host(&not_dead, word);
-                if named.is_empty() {
-                    named = names::on_host(&nodes, word);
+                found = names::all_on_host(&not_dead, Role::Chunkserver, word)?;
+                if found.is_empty() {
+                    found = names::all_on_host(&nodes, Role::Chunkserver, word)?;
                 }
-                found.extend(named.iter().map(|node| node.id));
             }
 
             if found.is_empty() {

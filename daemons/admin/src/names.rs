@@ -88,7 +88,7 @@ impl Node {
 }
 
 /// The nodes with this host name or address.
-pub(crate) fn on_host<'a>(nodes: &'a [Node], word: &str) -> Vec<&'a Node> {
+fn on_host<'a>(nodes: &'a [Node], word: &str) -> Vec<&'a Node> {
     let mut found = Vec::from_iter(nodes.iter().filter(|node| node.is_named_exactly(word)));
     if found.is_empty() {
         found.extend(nodes.iter().filter(|node| node.is_named_loosely(word)));
@@ -105,6 +105,22 @@ pub(crate) fn on_host<'a>(nodes: &'a [Node], word: &str) -> Vec<&'a Node> {
     found
 }
 
+/// [`on_host`], and the nodes whose names differ only in the domain. A replacement may have its
+/// predecessor's name with a domain, and either may be meant.
+fn candidates<'a>(nodes: &'a [Node], word: &str) -> Vec<&'a Node> {
+    let named = on_host(nodes, word);
+    nodes.iter().filter(|node| named.contains(node) || node.is_named_loosely(word)).collect()
+}
+
+/// All nodes on the host with this name or address. Fails if the word may mean several hosts.
+pub(crate) fn all_on_host(nodes: &[Node], role: Role, word: &str) -> Result<Vec<u64>, Fail> {
+    let named = on_host(nodes, word);
+    if candidates(nodes, word).len() > named.len() {
+        find(nodes, role, word)?;
+    }
+    Ok(named.iter().map(|node| node.id).collect())
+}
+
 /// The one node that a word names. An ID is accepted even if it is not among `nodes`, because the
 /// masters know best why.
 fn find(nodes: &[Node], role: Role, word: &str) -> Result<Node, Fail> {
@@ -115,10 +131,7 @@ fn find(nodes: &[Node], role: Role, word: &str) -> Result<Node, Fail> {
 
     let noun = role.noun();
     let typed = plain(word);
-    // A replacement may have its predecessor's name with a domain, and either may be meant.
-    let exact = on_host(nodes, word);
-    let is_meant = |node: &&Node| exact.contains(node) || node.is_named_loosely(word);
-    match &Vec::from_iter(nodes.iter().filter(is_meant))[..] {
+    match &candidates(nodes, word)[..] {
         [one] => Ok((*one).clone()),
         [] => Err(Fail::usage(format!(
             "no {noun} has the ID, host name or address `{typed}`: see `{}`",
@@ -180,7 +193,7 @@ impl Status {
 mod tests {
     use super::*;
 
-    fn ids(word: &str) -> Result<u64, String> {
+    fn nodes() -> Vec<Node> {
         let servers = [
             (1, Some("Store1.example.com"), "10.0.0.1:9422"),
             (2, Some("s3"), "10.0.0.2:9422"),
@@ -191,13 +204,19 @@ mod tests {
             (7, Some("moved"), "10.0.0.7:9422"),
             (8, Some("moved.example.com"), "10.0.0.8:9422"),
         ];
-        let nodes = servers.map(|(id, host, address)| Node {
-            role: Role::Chunkserver,
-            id,
-            host: host.map(str::to_owned),
-            address: address.to_owned(),
-        });
-        find(&nodes, Role::Chunkserver, word).map(|node| node.id).map_err(|fail| fail.to_string())
+        servers
+            .into_iter()
+            .map(|(id, host, address)| Node {
+                role: Role::Chunkserver,
+                id,
+                host: host.map(str::to_owned),
+                address: address.to_owned(),
+            })
+            .collect()
+    }
+
+    fn ids(word: &str) -> Result<u64, String> {
+        find(&nodes(), Role::Chunkserver, word).map(|node| node.id).map_err(|fail| fail.to_string())
     }
 
     #[test]
@@ -213,6 +232,12 @@ mod tests {
     #[test]
     fn an_id_wins_over_a_host_name_and_need_not_exist() {
         assert_eq!((ids("s3"), ids("s9")), (Ok(3), Ok(9)));
+    }
+
+    #[test]
+    fn a_host_stands_for_all_its_nodes_unless_its_name_is_ambiguous() {
+        assert_eq!(all_on_host(&nodes(), Role::Chunkserver, "twin").unwrap(), [3, 4]);
+        assert!(all_on_host(&nodes(), Role::Chunkserver, "moved").is_err());
     }
 
     #[test]
