@@ -2,6 +2,7 @@
 
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use std::path::Path;
 
 /// Advice for a command that is followed by one of some words or flags.
 struct Hint {
@@ -20,7 +21,7 @@ const fn hint(
 
 const LIST: &[&str] = &["list", "ls", "show", "get", "status"];
 
-const HINTS: [Hint; 20] = [
+const HINTS: [Hint; 21] = [
     hint("quota", LIST, "to list quotas, run `mooseng quota [DIR]`"),
     hint("quota", &["set", "create", "add"], "to set one, run `mooseng quota DIR --size SIZE`"),
     hint(
@@ -47,6 +48,7 @@ const HINTS: [Hint; 20] = [
         &["create", "new", "run"],
         "to write a metadata backup, run `mooseng backup FILE`",
     ),
+    hint("backup", &["restore"], "to restore a metadata backup, run `mooseng restore FILE`"),
     hint("backup", &["verify", "check"], "to verify a metadata backup, run `mooseng check FILE`"),
     hint(
         "chunkserver",
@@ -100,9 +102,8 @@ impl<'a> TypedLine<'a> {
         let mut command = program;
         let mut path = Vec::new();
         while let [word, after @ ..] = rest {
-            let is_this = |flag: &&clap::Arg| flag.get_long() == word.strip_prefix("--");
-            if let Some(flag) = program.get_arguments().find(is_this) {
-                let values = usize::from(flag.get_action().takes_values());
+            if let Some(flag) = program.get_arguments().find(|flag| is_flag(word, flag)) {
+                let values = usize::from(flag.get_action().takes_values() && !word.contains('='));
                 rest = after.get(values..).unwrap_or_default();
             } else if let Some(below) = command.find_subcommand(word) {
                 path.push(below.get_name());
@@ -115,12 +116,14 @@ impl<'a> TypedLine<'a> {
         TypedLine { command, path: path.join(" "), rest }
     }
 
-    /// A verb counts only directly after the command, because later words are names of files.
+    /// A verb counts only directly after the command, and not if it may be the name of a file.
     fn has(&self, guess: &str) -> bool {
         if guess.starts_with('-') {
             self.rest.iter().any(|word| word.split('=').next() == Some(guess))
         } else {
-            self.rest.first().is_some_and(|word| word == guess)
+            let takes_files = self.command.get_positionals().next().is_some();
+            let is_file = takes_files && Path::new(guess).exists();
+            self.rest.first().is_some_and(|word| word == guess) && !is_file
         }
     }
 
@@ -128,6 +131,12 @@ impl<'a> TypedLine<'a> {
         let mut hints = HINTS.iter().filter(|hint| hint.command == self.path);
         Some(hints.find(|hint| hint.guesses.iter().any(|guess| self.has(guess)))?.advice)
     }
+}
+
+fn is_flag(word: &str, flag: &clap::Arg) -> bool {
+    let long = flag.get_long().map(|long| format!("--{long}"));
+    let short = flag.get_short().map(|short| format!("-{short}"));
+    [long, short].into_iter().flatten().any(|name| word.split('=').next() == Some(&name))
 }
 
 /// Advice for these arguments of `mooseng`, if they are a known wrong guess.
@@ -201,7 +210,7 @@ mod tests {
 
     #[test]
     fn a_wrong_guess_leads_to_the_right_command() {
-        let resume = refusal("--masters quota --json servers resume s1");
+        let resume = refusal("--masters quota --config=x -y servers resume s1");
         assert!(resume.contains("--end") && !resume.contains("remove"), "{resume}");
         assert!(refusal("volume create x --quota=1G").contains("mooseng quota DIR"));
         assert!(refusal("file where x").contains("info, scrub, at-risk"));

@@ -14,6 +14,7 @@ const FILE_BYTES_MAX: u64 = 4096;
 pub(super) fn create(common: &Common, path: &Path) -> Result<(), Fail> {
     write(path, &Key::draw())?;
     common.print(&serde_json::json!({ "file": path.to_string_lossy() }), &reminder(path));
+    super::traps::warn_of_key_named_like_a_verb(path);
     Ok(())
 }
 

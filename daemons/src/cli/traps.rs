@@ -1,4 +1,4 @@
-//! Warnings about two command lines that are valid, and that scripts rely on, but that people mostly
+//! Warnings about command lines that are valid, and that scripts rely on, but that people mostly
 //! type with another meaning.
 
 use super::Common;
@@ -69,8 +69,9 @@ impl QuotaChange<'_> {
             "to limit only this directory, move its contents out and make it a volume:".to_owned(),
             format!("  {} volume create {dir} && {again}", common.program()),
         ];
-        // A file cannot become a volume.
-        warn(if self.dir.is_file() { &lines[..2] } else { &lines });
+        // A file cannot become a volume, and removing a limit needs none.
+        let only_removes = self.flags.iter().all(|(_, typed)| ["none", "default"].contains(typed));
+        warn(if self.dir.is_file() || only_removes { &lines[..2] } else { &lines });
     }
 }
 
@@ -99,8 +100,20 @@ pub(super) fn warn_of_backup_named_like_a_verb(typed: &Path, written: &Path, is_
             "`{name}` is not a subcommand, so this wrote a metadata backup{keys} to the file ./{name}"
         ),
         format!("to undo this, run: rm ./{name}"),
+        "the cluster counts this file as its newest metadata backup until you take another"
+            .to_owned(),
         format!("you may have meant: {meant}"),
     ]);
+}
+
+/// Warns if the file that `mooseng key` has written has the name of a usual subcommand.
+pub(super) fn warn_of_key_named_like_a_verb(typed: &Path) {
+    if let Some(name @ ("generate" | "create" | "new" | "list")) = typed.to_str() {
+        warn(&[
+            format!("`{name}` is not a subcommand, so this wrote a new key to the file ./{name}"),
+            format!("to undo this, run: rm ./{name}"),
+        ]);
+    }
 }
 
 fn word(path: &Path) -> String {
