@@ -182,7 +182,7 @@ async fn serve(
     let signal = tokio::select! {
         biased;
         signal = stop.wait() => signal,
-        never = mooseng_process::metrics::serve(listener, METRICS, || Sample::of(&server)) => match never {},
+        never = mooseng_process::metrics::serve(listener, METRICS, || Sample::of(&server)) => never,
         why = server.refused() => {
             server.stop().await;
             return Err(Fail::new(why));

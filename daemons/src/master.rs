@@ -167,7 +167,7 @@ async fn serve(
     tokio::select! {
         biased;
         signal = stop.wait() => tracing::info!(signal, "signal received: stopping the master"),
-        never = mooseng_process::metrics::serve(listener, METRICS, || Sample::of(master)) => match never {},
+        never = mooseng_process::metrics::serve(listener, METRICS, || Sample::of(master)) => never,
         // The log or the tables failed. The process ends at once, so that it writes no more to
         // them.
         reason = failed.recv() => return Err(Fail::new(reason.unwrap_or_default())),

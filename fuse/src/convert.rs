@@ -1,8 +1,8 @@
 //! Converts between types of the client and types of fuser.
 
-use fuser::{FileAttr, FileType, FopenFlags, INodeNo, StatxAttr, TimeOrNow};
-use mooseng_client::SetTime;
+use fuser::{FileAttr, FileType, FopenFlags, INodeNo, Mode, StatxAttr, TimeOrNow};
 use mooseng_client::kernel::{Cacheable, OpenedFile};
+use mooseng_client::{SetTime, with_umask};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, FileKind};
@@ -54,16 +54,21 @@ pub(crate) fn file_type(kind: FileKind) -> FileType {
     }
 }
 
-/// The type of file that the mode of mknod(2) asks for. `None` if mknod cannot create this type.
-pub(crate) fn kind_of_mode(mode: u32) -> Option<FileKind> {
-    match mode & libc::S_IFMT {
-        0 | libc::S_IFREG => Some(FileKind::Regular),
-        libc::S_IFIFO => Some(FileKind::Fifo),
-        libc::S_IFSOCK => Some(FileKind::Socket),
-        libc::S_IFCHR => Some(FileKind::CharDevice),
-        libc::S_IFBLK => Some(FileKind::BlockDevice),
-        _ => None,
+/// The type of file that mknod(2) asks for. `None` if mknod cannot create this type.
+pub(crate) fn kind_of_node(kind: FileType) -> Option<FileKind> {
+    match kind {
+        FileType::RegularFile => Some(FileKind::Regular),
+        FileType::NamedPipe => Some(FileKind::Fifo),
+        FileType::Socket => Some(FileKind::Socket),
+        FileType::CharDevice => Some(FileKind::CharDevice),
+        FileType::BlockDevice => Some(FileKind::BlockDevice),
+        FileType::Directory | FileType::Symlink => None,
     }
+}
+
+/// The mode of a new inode, as the client takes it.
+pub(crate) fn new_mode(mode: Mode, umask: Mode) -> u32 {
+    with_umask(mode.bits().into(), umask.bits().into())
 }
 
 pub(crate) fn file_attr(attr: &Attr) -> FileAttr {
@@ -145,9 +150,9 @@ mod tests {
     }
 
     #[test]
-    fn every_mknod_mode_has_its_kind() {
-        assert_eq!(kind_of_mode(0o644), Some(FileKind::Regular));
-        assert_eq!(kind_of_mode(libc::S_IFIFO | 0o600), Some(FileKind::Fifo));
-        assert_eq!(kind_of_mode(libc::S_IFDIR), None);
+    fn mknod_creates_no_directory() {
+        assert_eq!(kind_of_node(FileType::RegularFile), Some(FileKind::Regular));
+        assert_eq!(kind_of_node(FileType::NamedPipe), Some(FileKind::Fifo));
+        assert_eq!(kind_of_node(FileType::Directory), None);
     }
 }

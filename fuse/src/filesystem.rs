@@ -2,17 +2,17 @@
 
 use crate::answering::{self, of_kernel};
 use crate::callers::{CAP_FSETID, capable};
-use crate::convert::{errno, kind_of_mode, set_time};
+use crate::convert::{errno, kind_of_node, new_mode, set_time};
 use crate::gate::Turn;
 use crate::init;
 use crate::locks::KernelLock;
-use crate::shared::{Shared, attr, attr_with_birth, created, done, entry, opened, pieces, written};
+use crate::shared::{Shared, attr, attr_with_birth, created, done, entry, opened, pieces};
 use bytes::Bytes;
 use fuser::*;
 use mooseng_client::kernel::{
     Call, Caller, NO_USER, ReadRequest, Request as Kind, is_always_asked,
 };
-use mooseng_client::{Handle, NewFile, NewNode, SetAttr, with_umask};
+use mooseng_client::{Handle, NewFile, NewNode, SetAttr};
 use mooseng_core::pb::FileKind;
 use mooseng_core::posix::SNAPSHOTS_DIR;
 use mooseng_core::seam::Spawner;
@@ -20,7 +20,6 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 pub(crate) struct MooseFilesystem {
     pub(crate) shared: Arc<Shared>,
@@ -137,7 +136,6 @@ impl Filesystem for MooseFilesystem {
         request: &Request,
         ino: INodeNo,
         fh: Option<FileHandle>,
-        _flags: u32,
         _mask: StatxMask,
         reply: ReplyStatx,
     ) {
@@ -149,29 +147,20 @@ impl Filesystem for MooseFilesystem {
         &self,
         request: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: fuser::SetAttr,
         handle: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         kills_setid: bool,
         reply: ReplyAttr,
     ) {
         let (call, _turn) = self.begin(request, ino, Kind::Setattr);
         let call = call.through(handle.map(|handle| Handle(handle.0)));
+        let fuser::SetAttr { mode, uid, gid, size, atime, mtime, .. } = changes;
         // The kernel sets the flag for a change of size if the caller lacks CAP_FSETID, and for
         // every change of owner. The masters clear setuid and setgid at a change of owner by
         // themselves.
         let kill_priv = size.is_some() && kills_setid;
         let set = SetAttr {
-            mode: mode.map(|mode| mode & 0o7777),
+            mode: mode.map(|mode| mode.bits().into()),
             uid,
             gid,
             size,
@@ -195,15 +184,17 @@ impl Filesystem for MooseFilesystem {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         rdev: u32,
-        Owner { uid, gid }: Owner,
+        Owner { uid, gid, .. }: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let (call, _turn) = self.begin(request, parent, Kind::Mknod);
-        let Some(kind) = kind_of_mode(mode) else { return reply.error(Errno::EINVAL) };
-        let new = NewNode { kind, mode: with_umask(mode, umask), uid, gid, rdev };
+        let Some(kind) = kind_of_node(kind) else { return reply.error(Errno::EINVAL) };
+        let new = NewNode { kind, mode: new_mode(mode, umask), uid, gid, rdev };
         let name = bytes(name);
         self.spawn_for(call, (reply, entry), move |shared| async move {
             shared.frontend.mknod(shared.changing(call, gid).await?, &name, new).await
@@ -215,14 +206,15 @@ impl Filesystem for MooseFilesystem {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        Owner { uid, gid }: Owner,
+        mode: Mode,
+        umask: Mode,
+        Owner { uid, gid, .. }: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let (call, _turn) = self.begin(request, parent, Kind::Mkdir);
         let new =
-            NewNode { kind: FileKind::Directory, mode: with_umask(mode, umask), uid, gid, rdev: 0 };
+            NewNode { kind: FileKind::Directory, mode: new_mode(mode, umask), uid, gid, rdev: 0 };
         let name = bytes(name);
         self.spawn_for(call, (reply, entry), move |shared| async move {
             shared.frontend.mkdir(shared.changing(call, gid).await?, &name, new).await
@@ -251,7 +243,8 @@ impl Filesystem for MooseFilesystem {
         parent: INodeNo,
         link_name: &OsStr,
         target: &Path,
-        Owner { uid, gid }: Owner,
+        Owner { uid, gid, .. }: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let (call, _turn) = self.begin(request, parent, Kind::Symlink);
@@ -278,7 +271,7 @@ impl Filesystem for MooseFilesystem {
     ) {
         let (call, _turn) = self.begin(request, parent, Kind::Rename);
         let whiteout = match (flags.contains(RenameFlags::RENAME_WHITEOUT), owner) {
-            (true, Some(Owner { uid, gid })) => Some(mooseng_core::pb::Owner { uid, gid }),
+            (true, Some(Owner { uid, gid, .. })) => Some(mooseng_core::pb::Owner { uid, gid }),
             (true, None) => return reply.error(Errno::EINVAL),
             (false, _) => None,
         };
@@ -402,12 +395,11 @@ impl Filesystem for MooseFilesystem {
         owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
-        pid: u32,
+        typ: LockType,
         reply: ReplyLock,
     ) {
         let (call, _turn) = self.begin(request, ino, Kind::Lock);
-        self.find_lock(call, (handle, owner), KernelLock::range(start, end, typ, pid), reply);
+        self.find_lock(call, (handle, owner), KernelLock::range(start, end, typ, 0), reply);
     }
 
     fn setlk(
@@ -418,7 +410,7 @@ impl Filesystem for MooseFilesystem {
         owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
+        typ: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
@@ -439,7 +431,7 @@ impl Filesystem for MooseFilesystem {
         ino: INodeNo,
         handle: FileHandle,
         owner: LockOwner,
-        typ: i32,
+        typ: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
@@ -557,13 +549,14 @@ impl Filesystem for MooseFilesystem {
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _position: u32,
+        _kills_setgid: bool,
         reply: ReplyEmpty,
     ) {
         let (call, _turn) = self.begin(request, ino, Kind::Setxattr);
         self.shared.frontend.sees_xattr(call.ino, name.as_bytes());
-        self.set_xattr((call, group(request)), name, value, flags, reply);
+        self.set_xattr((call, group(request)), name, value, flags.bits(), reply);
     }
 
     fn getxattr(
@@ -594,15 +587,16 @@ impl Filesystem for MooseFilesystem {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        OpenFlags(flags): OpenFlags,
         _kills_setid: bool,
-        Owner { uid, gid }: Owner,
+        Owner { uid, gid, .. }: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let (call, _turn) = self.begin(request, parent, Kind::Create);
-        let new = NewFile { mode: with_umask(mode, umask), uid, gid, flags };
+        let new = NewFile { mode: new_mode(mode, umask), uid, gid, flags };
         let name = bytes(name);
         self.spawn_for(call, (reply, created), move |shared| async move {
             shared.frontend.create(shared.changing(call, gid).await?, &name, new).await
@@ -613,15 +607,16 @@ impl Filesystem for MooseFilesystem {
         &self,
         request: &Request,
         parent: INodeNo,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        OpenFlags(flags): OpenFlags,
         _kills_setid: bool,
-        Owner { uid, gid }: Owner,
+        Owner { uid, gid, .. }: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let (call, _turn) = self.begin(request, parent, Kind::Create);
-        let new = NewFile { mode: with_umask(mode, umask), uid, gid, flags };
+        let new = NewFile { mode: new_mode(mode, umask), uid, gid, flags };
         self.spawn_for(call, (reply, created), move |shared| async move {
             shared.frontend.create_nameless(call, new).await
         });
@@ -649,14 +644,17 @@ impl Filesystem for MooseFilesystem {
         handle: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let (call, _turn) = self.begin(request, ino, Kind::Other);
         let handle = Handle(handle.0);
         let clears_setid = !capable(call.caller, CAP_FSETID);
         self.spawn(call, (reply, done), move |shared| async move {
-            shared.frontend.allocate(call, handle, (offset, length), mode, clears_setid).await
+            shared
+                .frontend
+                .allocate(call, handle, (offset, length), mode.bits(), clears_setid)
+                .await
         });
     }
 
@@ -665,14 +663,17 @@ impl Filesystem for MooseFilesystem {
         request: &Request,
         ino: INodeNo,
         handle: FileHandle,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         reply: ReplyLseek,
     ) {
         let (call, _turn) = self.begin(request, ino, Kind::Lseek);
-        let Ok(offset) = u64::try_from(offset) else { return reply.error(Errno::ENXIO) };
+        let whence = match whence {
+            Whence::Data => libc::SEEK_DATA,
+            Whence::Hole => libc::SEEK_HOLE,
+        };
         let send = |reply: ReplyLseek, found: Result<u64, _>| match found {
-            Ok(at) => reply.offset(at as i64),
+            Ok(at) => reply.offset(at),
             Err(error) => reply.error(errno(error)),
         };
         self.spawn(call, (reply, send), move |shared| async move {
@@ -691,16 +692,20 @@ impl Filesystem for MooseFilesystem {
         offset_out: u64,
         len: u64,
         _flags: CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
         let (call, _turn) = self.begin(request, ino_out, Kind::Other);
         let from = (Handle(handle_in.0), offset_in);
         let to = (Handle(handle_out.0), offset_out);
-        // The answer has 32 bits for the number of bytes.
+        // Before Linux 6.18 the reply has 32 bits for the number of bytes.
         let len = len.min(1 << 31);
         let clears_setid = !capable(call.caller, CAP_FSETID);
-        self.spawn(call, (reply, written), move |shared| async move {
-            Ok(shared.frontend.copy_range(call, from, to, len, clears_setid).await? as usize)
+        let send = |reply: ReplyCopyFileRange, copied: Result<u64, _>| match copied {
+            Ok(bytes) => reply.copied(bytes),
+            Err(error) => reply.error(errno(error)),
+        };
+        self.spawn(call, (reply, send), move |shared| async move {
+            shared.frontend.copy_range(call, from, to, len, clears_setid).await
         });
     }
 }

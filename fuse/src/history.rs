@@ -51,7 +51,7 @@ impl Shared {
             let umask = callers::umask(thread).filter(|umask| *umask != 0);
             let mode = with_umask(0o777, umask.unwrap_or(0o022));
             let new = NewNode { kind: FileKind::Directory, mode, uid, gid, rdev: 0 };
-            Some(new).filter(|_| !path.parent().is_some_and(|dir| dir.ends_with("..")))
+            (!path.parent().is_some_and(|dir| dir.ends_with(".."))).then_some(new)
         };
         let Some(new) = seam::blocking(new).await else { return Ok(dir) };
         Box::pin(self.frontend.make_real(dir, new)).await

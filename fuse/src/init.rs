@@ -21,9 +21,9 @@ const WANTED: [InitFlags; 8] = [
     InitFlags::FUSE_CACHE_SYMLINKS,
 ];
 
-/// FUSE_HAS_SYNCFS, for which fuser has no name: the kernel passes sync(2) and syncfs(2) on. It
-/// offers this only to a process with CAP_SYS_ADMIN outside any user namespace.
-const HAS_SYNCFS: InitFlags = InitFlags::from_bits_retain(1 << 44);
+/// With this the kernel passes sync(2) and syncfs(2) on. It offers this only to a process with
+/// CAP_SYS_ADMIN outside any user namespace.
+const SYNCFS: InitFlags = InitFlags::FUSE_HAS_SYNCFS;
 
 /// With these the kernel asks the mount for each lock. Without them it keeps the locks by itself,
 /// and they hold only between programs of this mount.
@@ -53,6 +53,10 @@ pub(crate) struct Chosen {
 /// Requests the features and limits above. Returns what the kernel granted, for [`crate::STATS`].
 pub(crate) fn negotiate(config: &mut KernelConfig, chosen: Chosen) -> Granted {
     let Chosen { locks, checked_reads, acls, allow_idmap } = chosen;
+    // fuser would request both. The first is decided below. The second changes the layout of
+    // setxattr requests, which the programs of earlier releases would misread after a takeover.
+    config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO | InitFlags::FUSE_SETXATTR_EXT);
+
     // fuser requests these by itself.
     let mut granted = InitFlags::FUSE_ASYNC_READ | InitFlags::FUSE_BIG_WRITES;
     granted |= config.capabilities() & InitFlags::FUSE_MAX_PAGES;
@@ -70,9 +74,7 @@ pub(crate) fn negotiate(config: &mut KernelConfig, chosen: Chosen) -> Granted {
             }
         }
     }
-    // fuser does not tell whether the kernel offers a flag without a name: it accepts the flag, and
-    // sends it if so.
-    let _ = config.add_capabilities(HAS_SYNCFS);
+    let _ = config.add_capabilities(SYNCFS);
     let _ = config.set_max_write(MAX_WRITE);
     let _ = config.set_max_background(MAX_BACKGROUND);
     // The kernel only announces these.

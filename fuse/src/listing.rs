@@ -47,7 +47,7 @@ impl ListReply for ReplyDirectoryPlus {
         let attr = entry.attr.unwrap_or(bare);
         let ttl = if is_always_asked(&attr) { Duration::ZERO } else { ttl };
         let attr = file_attr(&attr);
-        self.add(INodeNo(child), entry.offset, name, &ttl, &attr, Generation(0))
+        self.add(entry.offset, name, &ttl, &attr, Generation(0))
     }
 
     fn finish(self, outcome: Result<(), Failure>) {

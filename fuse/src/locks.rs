@@ -22,8 +22,7 @@ pub(crate) struct KernelLock {
     pub(crate) start: u64,
     /// The last byte.
     pub(crate) end: u64,
-    /// `F_RDLCK`, `F_WRLCK` or `F_UNLCK`.
-    pub(crate) typ: i32,
+    pub(crate) typ: LockType,
     pub(crate) pid: u32,
     pub(crate) family: LockFamily,
 }
@@ -55,9 +54,7 @@ impl MooseFilesystem {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let Some(request) = lock.request(call, handle, owner) else {
-            return reply.error(Errno::EINVAL);
-        };
+        let request = lock.request(call, handle, owner);
         let signal = self.shared.lock_waits.begin(id);
         let shared = self.shared.clone();
         let send = move |reply, outcome| {
@@ -76,12 +73,10 @@ impl MooseFilesystem {
         lock: KernelLock,
         reply: ReplyLock,
     ) {
-        let Some(request) = lock.request(call, handle, owner) else {
-            return reply.error(Errno::EINVAL);
-        };
+        let request = lock.request(call, handle, owner);
         let send = move |reply: ReplyLock, found: Result<Option<LockFound>, _>| match found {
             Ok(found) => {
-                let free = KernelLock { typ: libc::F_UNLCK, ..lock };
+                let free = KernelLock { typ: LockType::Unlock, ..lock };
                 let KernelLock { start, end, typ, pid, .. } = found.map_or(free, KernelLock::of);
                 reply.locked(start, end, typ, pid);
             }
@@ -97,24 +92,22 @@ impl Outcome for Option<LockFound> {}
 
 impl KernelLock {
     /// A lock of fcntl(2) on the bytes from `start` to `end`.
-    pub(crate) fn range(start: u64, end: u64, typ: i32, pid: u32) -> KernelLock {
+    pub(crate) fn range(start: u64, end: u64, typ: LockType, pid: u32) -> KernelLock {
         KernelLock { start, end, typ, pid, family: LockFamily::Fcntl }
     }
 
     /// A lock of flock(2).
-    pub(crate) fn whole(typ: i32, pid: u32) -> KernelLock {
+    pub(crate) fn whole(typ: LockType, pid: u32) -> KernelLock {
         KernelLock { start: 0, end: OFFSET_MAX, typ, pid, family: LockFamily::Flock }
     }
 
-    /// `None` if the type of the lock is unknown.
-    fn request(self, call: Call, handle: FileHandle, owner: LockOwner) -> Option<LockRequest> {
+    fn request(self, call: Call, handle: FileHandle, owner: LockOwner) -> LockRequest {
         let kind = match self.typ {
-            libc::F_RDLCK => Some(LockKind::Shared),
-            libc::F_WRLCK => Some(LockKind::Exclusive),
-            libc::F_UNLCK => None,
-            _ => return None,
+            LockType::Read => Some(LockKind::Shared),
+            LockType::Write => Some(LockKind::Exclusive),
+            LockType::Unlock => None,
         };
-        Some(LockRequest {
+        LockRequest {
             inode: call.ino,
             handle: Handle(handle.0),
             owner: owner.0,
@@ -123,7 +116,7 @@ impl KernelLock {
             kind,
             start: self.start,
             last: if self.end >= OFFSET_MAX { u64::MAX } else { self.end },
-        })
+        }
     }
 
     fn of(found: LockFound) -> KernelLock {
@@ -131,7 +124,7 @@ impl KernelLock {
         KernelLock {
             start: found.start,
             end: found.last.min(OFFSET_MAX),
-            typ: if exclusive { libc::F_WRLCK } else { libc::F_RDLCK },
+            typ: if exclusive { LockType::Write } else { LockType::Read },
             pid: found.pid,
             family: LockFamily::Fcntl,
         }

@@ -145,7 +145,7 @@ impl Keeper {
     fn kept(&self, peer: &Peer) -> Option<(Place, Credential)> {
         let is_free = self.admission.token.is_none() && self.admission.export.is_empty();
         let shelf = self.admission.shelf.as_ref().filter(|_| is_free)?;
-        let address = Some(&*peer.address).filter(|_| !is_here(peer));
+        let address = (!is_here(peer)).then_some(&*peer.address);
         let find = |role| shelf.find(role, peer.proof.as_ref(), address);
         let is_mount = self.process.identity.role == Role::Client;
         find(NodeRole::Tool).or_else(|| is_mount.then(|| find(NodeRole::Client))?)

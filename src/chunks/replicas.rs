@@ -417,7 +417,7 @@ impl Replicas {
             })
             .collect();
         drop(slow);
-        let backlog = |site| Some(self.backlog(site)).filter(|_| guard!(READS_USE_ONE_COPY, true));
+        let backlog = |site| guard!(READS_USE_ONE_COPY, true).then_some(self.backlog(site));
         order.sort_by_cached_key(|(last, turn, site)| {
             (*last, *site.region != *region, backlog(*site), *turn)
         });

@@ -261,7 +261,7 @@ impl Chunkserver {
         let (open, late) = tokio::select! {
             biased;
             opened = starting::open(&config, &list, disks) => opened?,
-            never = announcing => match never {},
+            never = announcing => never,
         };
         pool.set_region(pb::region_of(&mooseng_core::labels::settle(&config.labels, &[], &[])));
         let sought = Vec::from_iter(missing.iter().map(|disk| disk.path.clone()));

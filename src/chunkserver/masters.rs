@@ -8,7 +8,6 @@ use mooseng_core::seam::{self, Mono, Pulse};
 use mooseng_core::{mark, pb};
 use mooseng_wire::{Call, CallError, Pool, RefusalCode, calls};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -192,10 +191,10 @@ impl Masters {
         incarnation: Incarnation,
         limits: &Limits,
         opening: &[(String, Arc<Pulse>)],
-    ) -> Infallible {
+    ) -> ! {
         // An unregistered server holds no data, so it need not report that it is starting.
         let Some(server) = server.filter(|_| !self.is_empty()) else {
-            return std::future::pending().await;
+            std::future::pending().await
         };
         let server = server.0;
         let incarnation = incarnation.0;

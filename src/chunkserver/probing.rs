@@ -80,7 +80,7 @@ impl Drive {
 /// Probes the disk once in each period. A probe that does not end makes the disk count as hanging.
 pub(super) async fn run(drive: Arc<Drive>, period: Duration) {
     let mut after = None;
-    for number in 1.. {
+    for number in 1..=u64::MAX {
         tokio::time::sleep(period).await;
         let probed = drive.clone();
         let probe = move || (probed.store().begin_call(), probed.probe(after, number));

@@ -61,7 +61,7 @@ impl Drive {
         let mut named = Vec::new();
         let mut sum = 0;
         for found in &page {
-            giving.after = Some(found.id).filter(|_| page.len() == shrunk!(PAGE));
+            giving.after = (page.len() == shrunk!(PAGE)).then_some(found.id);
             let may_move = found.sealed && !found.corrupt && !giving.moved.contains_key(&found.id);
             if may_move && (1..=bytes).contains(&(sum + found.length * (builds as u64 + 1))) {
                 sum += found.length;

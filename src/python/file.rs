@@ -187,7 +187,8 @@ impl OpenFile {
     fn end(&self) -> Option<Buffer> {
         let mut cursor = lock(&self.cursor);
         let was_closed = std::mem::replace(&mut cursor.is_closed, true);
-        Some(std::mem::take(&mut cursor.buffer)).filter(|_| !was_closed && !self.is_inherited())
+        let buffer = std::mem::take(&mut cursor.buffer);
+        (!was_closed && !self.is_inherited()).then_some(buffer)
     }
 
     fn data<'py>(&self, data: &Bound<'py, PyAny>) -> PyResult<Data<'py>> {

@@ -29,7 +29,7 @@ const BEHIND_MAX: u64 = 64;
 pub async fn run(core: Arc<Core>) {
     let limits = &core.limits;
     let mut rounds = Rounds::default();
-    for beat in 1u64.. {
+    for beat in 1u64..=u64::MAX {
         tokio::time::sleep(limits.heartbeat).await;
         if core.is_leader() {
             core.clocks.update_median(core.node.0, &core.voter_ids());

@@ -71,7 +71,7 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
         }
         if guard!(SHORTAGE_FENCES_LOG, lacks_segment(&core, bytes)) {
             // A handover needs all slots, and may be the only end of this wait.
-            let kept = Some(slots).filter(|_| !guard!(FULL_LOG_BLOCKS_HANDOVER, true));
+            let kept = (!guard!(FULL_LOG_BLOCKS_HANDOVER, true)).then_some(slots);
             wait_for_segment(&core, bytes).await;
             drop(kept);
             slots = take_slots().await;

@@ -8,8 +8,8 @@ use mooseng_core::pb;
 use mooseng_core::seam::Mutex;
 use mooseng_core::seam::{Disk, OpenMode};
 use prost::Message;
-use redb::{AccessGuard, Database, Range, ReadOnlyTable, ReadableDatabase, StorageError};
-use redb::{TableDefinition, WriteTransaction};
+use redb::{BackendError, Database, OwnedAccessGuard, OwnedRange, ReadOnlyTable};
+use redb::{ReadableDatabase, StorageError, TableDefinition, WriteTransaction};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -230,25 +230,29 @@ impl Base {
 
     /// The row of a raw key.
     pub(super) fn raw(&self, key: &[u8]) -> Result<Option<Raw<'static>>, TableError> {
-        Ok(self.rows.get(key).map_err(|error| self.store.fault.error(error))?.map(Raw::Stored))
+        Ok(self
+            .rows
+            .get_owned(key)
+            .map_err(|error| self.store.fault.error(error))?
+            .map(Raw::Stored))
     }
 
     /// Rows from `from` (inclusive) to `to` (exclusive). If the scan cannot begin, the first row is
     /// the error.
     pub(super) fn range(&self, from: &[u8], to: &[u8]) -> BaseRows {
-        let rows = self.rows.range::<&[u8]>(bounds(from, to));
+        let rows = self.rows.range_owned(bounds(from, to));
         BaseRows { rows, fault: self.store.fault.clone() }
     }
 }
 
 /// A scan of a [`Base`], which reads page by page.
 pub(super) struct BaseRows {
-    rows: Result<Range<'static, &'static [u8], &'static [u8]>, StorageError>,
+    rows: Result<OwnedRange<&'static [u8], &'static [u8]>, StorageError>,
     fault: Arc<Fault>,
 }
 
 /// A key or a row in a page of redb.
-pub(super) type Guard = AccessGuard<'static, &'static [u8]>;
+pub(super) type Guard = OwnedAccessGuard<&'static [u8]>;
 
 impl BaseRows {
     /// The next row from the front, or from the back.
@@ -267,23 +271,23 @@ impl BaseRows {
 struct Shared(Arc<Blocks>);
 
 impl redb::StorageBackend for Shared {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.0.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.0.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.0.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.0.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.0.write(offset, data)
     }
 }

@@ -29,6 +29,7 @@ use mooseng_core::limits::BLOCK_BYTES;
 use mooseng_core::seam::Mutex;
 use mooseng_core::seam::{self, DiskFile};
 use mooseng_core::{mark, pb};
+use redb::BackendError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -436,11 +437,11 @@ fn read_head(block: &[u8]) -> Result<u64, String> {
 }
 
 impl redb::StorageBackend for Blocks {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.state.lock().crcs.len() as u64 * BLOCK)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.check_range(offset, out.len())?;
         if offset < BLOCK {
             out.copy_from_slice(&self.state.lock().header[offset as usize..][..out.len()]);
@@ -449,13 +450,13 @@ impl redb::StorageBackend for Blocks {
         let (read, took) = seam::cost::timed(|| self.read_blocks(offset / BLOCK, out));
         let counts = took > SLOW_READ && !self.is_uncounted.load(Ordering::Relaxed);
         self.disk_reads.fetch_add(counts.into(), Ordering::Relaxed);
-        read
+        Ok(read?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.check_writable()?;
         if !len.is_multiple_of(BLOCK) {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not block-aligned"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not block-aligned").into());
         }
         // Before the file becomes shorter, the root must no longer require the old length.
         if self.state.lock().resize(len / BLOCK) {
@@ -467,18 +468,18 @@ impl redb::StorageBackend for Blocks {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.sync()
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.sync()?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.check_writable()?;
         self.check_range(offset, data.len())?;
         if offset < BLOCK {
             self.state.lock().set_header(offset as usize, data);
             return Ok(());
         }
-        self.write_blocks(offset / BLOCK, data)
+        Ok(self.write_blocks(offset / BLOCK, data)?)
     }
 }
 

@@ -16,12 +16,11 @@ pub fn row_hash(key: &[u8], row: &[u8]) -> u64 {
 
 /// Mixes all bytes of `data` into `state`.
 fn absorb(mut state: u64, data: &[u8]) -> u64 {
-    let mut words = data.chunks_exact(16);
-    for word in &mut words {
+    let (words, rest) = data.as_chunks::<16>();
+    for word in words {
         let (low, high) = word.split_at(8);
         state = fold(le64(low) ^ SEEDS[1], le64(high) ^ state);
     }
-    let rest = words.remainder();
     let mut last = [0; 16];
     last[..rest.len()].copy_from_slice(rest);
     fold(le64(&last[..8]) ^ SEEDS[2], le64(&last[8..]) ^ state)

@@ -10,7 +10,6 @@ use super::pb::{NodeGetVolumeStatsResponse, VolumeCondition, VolumeUsage};
 use mooseng_admin::stats_of_mount;
 use mooseng_mount::metrics::Sample as MountSample;
 use mooseng_staging::{Host, Record};
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -73,7 +72,7 @@ impl Node {
     }
 
     /// Without a listener the future does nothing.
-    pub(super) async fn serve_metrics(self, listener: Option<TcpListener>) -> Infallible {
+    pub(super) async fn serve_metrics(self, listener: Option<TcpListener>) -> ! {
         mooseng_process::metrics::serve_text(listener, || self.metrics()).await
     }
 

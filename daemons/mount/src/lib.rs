@@ -431,7 +431,7 @@ impl Process<'_> {
         };
         let left = tokio::select! {
             left = serve_until_unmounted(mounted, door, &client, stop) => left,
-            never = mooseng_process::metrics::serve(listener, METRICS, sample) => match never {},
+            never = mooseng_process::metrics::serve(listener, METRICS, sample) => never,
         };
         let is_over = matches!(left, Ok(Left::Unmounted) | Err(_));
         let ended = if is_over { client.end().await } else { Ok(()) };
@@ -476,7 +476,7 @@ async fn connect(
     tokio::select! {
         biased;
         client = connecting => client.map_err(Fail::new),
-        never = report => match never {},
+        never = report => never,
     }
 }
 

@@ -1,7 +1,6 @@
 //! Tells the user why a mount waits for its masters.
 
 use mooseng_admission::Admission;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
@@ -20,7 +19,7 @@ pub(super) fn watched(
     admission: Admission,
     masters: &[String],
     insists: bool,
-) -> (Admission, impl Future<Output = Infallible>) {
+) -> (Admission, impl Future<Output = !>) {
     let announced = Arc::new(Notify::new());
     let print = admission.announce.clone();
     let silence = announced.clone();
@@ -38,7 +37,7 @@ pub(super) fn watched(
 }
 
 /// Prints once, for each master, why the mount waits.
-async fn report(masters: &[String], insists: bool) -> Infallible {
+async fn report(masters: &[String], insists: bool) -> ! {
     let began = Instant::now();
     tokio::time::sleep(SILENCE).await;
     let probes: Vec<_> = masters.iter().cloned().map(|at| tokio::spawn(probe(at))).collect();

@@ -24,7 +24,7 @@ MISSING_TEXTS = {
     "openraft": ROOT / "docs/LICENSE.txt",
 }
 # These also lack one, but share their repository and licence with another crate.
-SIBLINGS = {"tonic-prost": "tonic"}
+SIBLINGS = {"s3s-multipart": "s3s", "s3s-rfc2047": "s3s", "tonic-prost": "tonic"}
 # Zstandard offers BSD-3-Clause or GPL-2.0. MooseNG uses it under the former.
 UNUSED_TEXTS = {("zstd-sys", "zstd/COPYING")}
 

@@ -8,7 +8,6 @@ use hyper_util::service::TowerToHyperService;
 use mooseng_core::backoff::Backoff;
 use mooseng_core::seam::BoxFuture;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
@@ -40,21 +39,17 @@ pub fn serve(
     listener: TcpListener,
     tls: Option<Tls>,
     router: axum::Router,
-) -> BoxFuture<'static, Infallible> {
+) -> BoxFuture<'static, !> {
     Box::pin(serve_connections(listener, tls, router))
 }
 
-async fn serve_connections(
-    listener: TcpListener,
-    mut tls: Option<Tls>,
-    router: axum::Router,
-) -> Infallible {
+async fn serve_connections(listener: TcpListener, mut tls: Option<Tls>, router: axum::Router) -> ! {
     let mut tasks = JoinSet::new();
     let mut open = VecDeque::<tokio::task::AbortHandle>::new();
     loop {
         let stream = tokio::select! {
             stream = accept(&listener) => stream,
-            never = tls::reload_at_hangup(tls.as_mut()) => match never {},
+            never = tls::reload_at_hangup(tls.as_mut()) => never,
         };
 
         while tasks.try_join_next().is_some() {}

@@ -211,7 +211,7 @@ pub async fn serve<T>(
     listener: Option<TcpListener>,
     metrics: &[Metric<T>],
     sample: impl Fn() -> T,
-) -> std::convert::Infallible {
+) -> ! {
     serve_text(listener, || std::future::ready(render(metrics, &sample()))).await
 }
 
@@ -219,8 +219,8 @@ pub async fn serve<T>(
 pub async fn serve_text<F: Future<Output = String>>(
     listener: Option<TcpListener>,
     text: impl Fn() -> F,
-) -> std::convert::Infallible {
-    let Some(listener) = listener else { return std::future::pending().await };
+) -> ! {
+    let Some(listener) = listener else { std::future::pending().await };
     // The handler cannot borrow the daemon, so it asks this future for the text.
     let (ask, mut asked) = mpsc::channel::<oneshot::Sender<String>>(1);
     let answering = async {

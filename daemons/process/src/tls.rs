@@ -32,7 +32,7 @@ impl Tls {
 }
 
 /// Reloads the certificate at each SIGHUP, until the future is dropped.
-pub async fn reload_at_hangup(tls: Option<&mut Tls>) -> std::convert::Infallible {
+pub async fn reload_at_hangup(tls: Option<&mut Tls>) -> ! {
     if let Some(tls) = tls {
         while tls.hangups.recv().await.is_some() {
             match load(&tls.cert, &tls.key) {

@@ -15,15 +15,18 @@ use std::fmt::Write;
 
 /// The region that the gateway names. It accepts signatures for others too.
 pub const REGION: &str = "us-east-1";
-/// For the errors to which s3s gives only a code.
-const MESSAGES: [(&str, &str); 3] = [
+pub const XML_HEAD: &str = r#"<?xml version="1.0" encoding="UTF-8"?>"#;
+/// s3s says this, with the status 500, instead of an error that quotes a control character.
+const UNWRITABLE: &str = "XML response contains a control character";
+/// For the errors to which s3s gives only the general message of their code.
+const MESSAGES: [(S3ErrorCode, &str); 3] = [
     (
-        "InvalidBucketName",
+        S3ErrorCode::InvalidBucketName,
         "a bucket name must consist of 3 to 63 lowercase letters, digits, dots and hyphens",
     ),
-    ("KeyTooLongError", "an object key must not exceed 1024 bytes"),
+    (S3ErrorCode::KeyTooLongError, "an object key must not exceed 1024 bytes"),
     (
-        "SignatureDoesNotMatch",
+        S3ErrorCode::SignatureDoesNotMatch,
         "the secret key is wrong, the request's Content-Type differs from the signed one, or a \
          proxy changed the host or the path",
     ),
@@ -119,7 +122,7 @@ impl<T> Answer<T> for Result<T, Error> {
 
 /// The response with an error.
 pub fn response_of(error: S3Error) -> HttpResponse {
-    error.to_http_response().unwrap_or_else(|_| {
+    error.to_http_response().or_else(S3Error::to_http_response).unwrap_or_else(|_| {
         let mut response = HttpResponse::default();
         *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
         response
@@ -138,6 +141,17 @@ pub fn to_xml(value: &impl xml::Serialize) -> S3Result<String> {
     let mut bytes = Vec::new();
     value.serialize(&mut xml::Serializer::new(&mut bytes)).map_err(S3Error::internal_error)?;
     String::from_utf8(bytes).map_err(S3Error::internal_error)
+}
+
+/// The body of a response, which passes s3s as an extension until [`polish`] puts it in place. s3s
+/// refuses to write XML with control characters, although keys may have them.
+#[derive(Clone)]
+pub struct Document(String);
+
+impl Document {
+    pub fn of(value: &impl xml::Serialize) -> S3Result<Document> {
+        Ok(Document([XML_HEAD, &to_xml(value)?].concat()))
+    }
 }
 
 pub fn from_xml<T: for<'a> xml::Deserialize<'a>>(bytes: &[u8]) -> S3Result<T> {
@@ -168,6 +182,14 @@ pub fn standard<T: From<String>>() -> Option<T> {
 /// Gives a response its id, logs it, and mends what s3s writes in another way than S3.
 pub fn polish(response: &mut HttpResponse, operation: &str, path: &str) {
     let id = format!("{:016X}", mooseng_core::seam::rng::random_u64());
+    if let Some(Document(xml)) = response.extensions_mut().remove() {
+        *response.body_mut() = xml.into();
+    } else if is_unwritable(response) {
+        *response = response_of(s3_error!(
+            InvalidArgument,
+            "the request has a misplaced control character"
+        ));
+    }
     let status = response.status().as_u16();
     if status == 200 && response.headers().contains_key(CONTENT_RANGE) {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
@@ -180,19 +202,14 @@ pub fn polish(response: &mut HttpResponse, operation: &str, path: &str) {
             tracing::warn!(id, operation, path, answer = xml, "an S3 request failed");
         }
         if status >= 400 {
-            let is_mute =
-                |code| xml.contains(&format!("<Code>{code}<")) && !xml.contains("<Message>");
-            let message = MESSAGES.iter().find(|(code, _)| is_mute(code));
-            let message =
-                message.map(|(_, text)| format!("<Message>{text}</Message>")).unwrap_or_default();
+            for (code, message) in &MESSAGES {
+                if let Some(general) = code.default_message() {
+                    xml = xml.replace(&*quick_xml::escape::escape(general), message);
+                }
+            }
             let details = details(response.headers());
-            xml = xml.replace(
-                "</Error>",
-                &format!("{message}{details}<RequestId>{id}</RequestId></Error>"),
-            );
+            xml = xml.replace("</Error>", &format!("{details}<RequestId>{id}</RequestId></Error>"));
             set(response.headers_mut(), "content-type", "application/xml");
-        } else if operation == "GetObjectAttributes" {
-            xml = xml.replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>");
         }
         *response.body_mut() = escaped(xml).into();
     }
@@ -200,6 +217,12 @@ pub fn polish(response: &mut HttpResponse, operation: &str, path: &str) {
     response.headers_mut().extend(
         HeaderValue::try_from(id).map(|id| (HeaderName::from_static("x-amz-request-id"), id)),
     );
+}
+
+fn is_unwritable(response: &HttpResponse) -> bool {
+    let says_so = |xml: Bytes| String::from_utf8_lossy(&xml).contains(UNWRITABLE);
+    response.status() == StatusCode::INTERNAL_SERVER_ERROR
+        && response.body().bytes().is_some_and(says_so)
 }
 
 /// The further fields of an error that clients need. An error of s3s can carry them only as headers.
@@ -211,8 +234,7 @@ fn details(headers: &hyper::HeaderMap) -> String {
     )
 }
 
-/// s3s leaves control characters in keys as they are, and a parser would turn a carriage return
-/// into a line feed.
+/// The serializer of s3s leaves most control characters in keys as they are.
 fn escaped(xml: String) -> String {
     if xml.bytes().min() >= Some(b' ') {
         return xml;
@@ -221,4 +243,30 @@ fn escaped(xml: String) -> String {
         let _ = if c < ' ' { write!(all, "&#{};", u32::from(c)) } else { all.write_char(c) };
         all
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn polished(error: S3Error) -> (StatusCode, String) {
+        let mut response = response_of(error);
+        polish(&mut response, "Unknown", "/");
+        (response.status(), String::from_utf8(response.body().bytes().unwrap().into()).unwrap())
+    }
+
+    #[test]
+    fn only_general_messages_are_replaced() {
+        for (code, message) in MESSAGES {
+            let (_, xml) = polished(S3Error::new(code.clone()));
+            assert!(xml.contains(&format!("<Message>{message}</Message>")), "{xml}");
+            let (_, xml) = polished(S3Error::with_message(code, "own"));
+            assert!(xml.contains("<Message>own</Message>"), "{xml}");
+        }
+    }
+
+    #[test]
+    fn an_error_that_quotes_a_control_character_blames_the_client() {
+        assert_eq!(polished(s3_error!(MalformedXML, "\u{1}")).0, StatusCode::BAD_REQUEST);
+    }
 }

@@ -36,7 +36,7 @@ static XML_ROOM: Semaphore = Semaphore::const_new(32 << 20);
 /// For so long the rest of a refused request is read, because a client that cannot send it does not
 /// read the refusal.
 pub const DRAINED_FOR: Duration = Duration::from_secs(5);
-const SHA256: &str = "x-amz-content-sha256";
+pub const SHA256: &str = "x-amz-content-sha256";
 
 /// One request. s3s and the gateway share its body.
 #[derive(Clone)]

@@ -4,7 +4,7 @@ use super::acls;
 use super::answers::{Answer, REGION, custom, owner, time};
 use super::gate::Caller;
 use super::headers;
-use super::service::{Reply, reply};
+use super::service::{Reply, reply, reply_xml};
 use mooseng_objects::Acl;
 use s3s::S3Request;
 use s3s::dto::*;
@@ -27,10 +27,15 @@ pub async fn list_buckets(
     let buckets = all.into_iter().take(most).map(|(name, attr)| Bucket {
         name: Some(name),
         creation_date: time(attr.btime_ns),
-        bucket_region: None,
+        ..Default::default()
     });
     let owner = owner(caller.store.uid());
-    reply(ListBucketsOutput { buckets: Some(buckets.collect()), continuation_token, owner, prefix })
+    reply_xml(&ListBucketsOutput {
+        buckets: Some(buckets.collect()),
+        continuation_token,
+        owner,
+        prefix,
+    })
 }
 
 pub async fn create_bucket(
@@ -43,7 +48,8 @@ pub async fn create_bucket(
         _ => store.create_bucket(&request.input.bucket, rights).await,
     }
     .answer()?;
-    reply(CreateBucketOutput { location: Some(format!("/{}", request.input.bucket)) })
+    let location = Some(format!("/{}", request.input.bucket));
+    reply(CreateBucketOutput { location, ..Default::default() })
 }
 
 pub async fn head_bucket(
@@ -76,7 +82,7 @@ pub async fn get_bucket_tagging(
 ) -> Reply<GetBucketTaggingOutput> {
     match headers::tag_set(caller.bucket(&request.input.bucket).await?.head().await.answer()?.1) {
         none if none.is_empty() => Err(custom(404, "NoSuchTagSet", "the bucket has no tags")),
-        tag_set => reply(GetBucketTaggingOutput { tag_set }),
+        tag_set => reply_xml(&GetBucketTaggingOutput { tag_set }),
     }
 }
 

@@ -1,5 +1,5 @@
-//! Bounds the chunks of an `aws-chunked` body before s3s decodes it. s3s keeps each chunk in
-//! memory, and some SDKs send a whole object as one.
+//! Bounds the chunks of an `aws-chunked` body before s3s decodes it. s3s keeps each signed chunk
+//! in memory and reads only 32 bits of a size, and some SDKs send a whole object as one chunk.
 
 use bytes::Bytes;
 use std::collections::VecDeque;

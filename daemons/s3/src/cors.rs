@@ -4,7 +4,7 @@
 use super::answers::{Answer, custom, from_xml, to_xml};
 use super::gate::{Caller, in_time};
 use super::headers::{is_in, set, text};
-use super::service::{Reply, reply};
+use super::service::{Reply, reply_xml};
 use super::settings;
 use hyper::HeaderMap;
 use hyper::http::request::Parts;
@@ -151,7 +151,7 @@ pub async fn get_bucket_cors(
     request: S3Request<GetBucketCorsInput>,
 ) -> Reply<GetBucketCorsOutput> {
     let setting = settings::load(&caller, &request.input.bucket, Setting::Cors).await?;
-    reply(GetBucketCorsOutput { cors_rules: Some(rules(&setting)?) })
+    reply_xml(&GetBucketCorsOutput { cors_rules: Some(rules(&setting)?) })
 }
 
 pub async fn delete_bucket_cors(

@@ -1,5 +1,5 @@
-//! Uploads by the forms of browsers, with their signed policies. s3s would keep a whole file in
-//! memory, and refuse each form 15 minutes after it was signed.
+//! Uploads by the forms of browsers, with their signed policies. s3s would keep a file of unknown
+//! length in memory, and refuse each form 15 minutes after it was signed.
 
 use super::acls::with_canned;
 use super::answers::{Answer, blob, from_xml, to_xml};

@@ -1,7 +1,7 @@
 //! The first stop of each request. s3s gets all but the check of health, the preflights of browsers
 //! and forms.
 
-use super::answers::{self, blob};
+use super::answers::{self, XML_HEAD, blob};
 use super::bodies::Exchange;
 use super::gate::Gate;
 use super::headers::{self, is_in, text};
@@ -27,7 +27,6 @@ const HEALTHY_WITHIN: Duration = Duration::from_secs(2);
 const SLOW: &str = "CopyObject UploadPartCopy CompleteMultipartUpload DeleteObjects";
 /// Their client gets a byte at least so often. SDKs give up after 30 to 60 s.
 const QUIET_MAX: Duration = Duration::from_secs(10);
-const XML_HEAD: &str = r#"<?xml version="1.0" encoding="UTF-8"?>"#;
 
 /// Answers the requests of all connections.
 pub struct Front {
@@ -146,8 +145,7 @@ async fn patiently(
         let xml = response.body().bytes().unwrap_or_default();
         Some((xml.slice_ref(xml.strip_prefix(XML_HEAD.as_bytes()).unwrap_or(&xml)), None))
     });
-    let all =
-        stream::iter([Bytes::from(XML_HEAD)]).chain(rest).map(Ok::<_, std::convert::Infallible>);
+    let all = stream::iter([Bytes::from(XML_HEAD)]).chain(rest).map(Ok::<_, !>);
     let mut response = HttpResponse::new(blob(all).into());
     headers::set(response.headers_mut(), "content-type", "application/xml");
     response

@@ -74,12 +74,29 @@ impl Gate {
     }
 
     fn builder(&self) -> S3ServiceBuilder {
-        let mut builder = S3ServiceBuilder::new(Service);
-        let mut config = S3Config::default();
-        config.xml_max_body_size = XML_BYTES_MAX as usize;
-        builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+        let mut builder = self.ungated_builder();
         builder.set_auth(self.clone());
         builder.set_access(self.clone());
+        builder
+    }
+
+    /// A service that reads requests as the others do, but has neither keys nor this gate.
+    pub fn ungated_builder(&self) -> S3ServiceBuilder {
+        let mut config = S3Config::default();
+        config.xml_max_body_size = XML_BYTES_MAX as usize;
+        // Vetting and the gate confine version 2 to URLs for `BY_OLD_URLS`.
+        config.enable_sig_v2 = true;
+        // The receiver of a body bounds it, and the mender's route carries whole objects.
+        config.put_object_max_size = None;
+        config.custom_route_max_body_size = None;
+        // The operations read the headers that the client has sent.
+        config.normalize_content_length = false;
+        // Otherwise `x-id` would choose the operation, although version 2 does not sign it and the
+        // mender finds XML by the rest of the query.
+        config.operation_id_routing = false;
+
+        let mut builder = S3ServiceBuilder::new(Service);
+        builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
         builder.set_host(self.clone());
         builder
     }

@@ -166,7 +166,7 @@ pub fn condition(headers: &HeaderMap, prefix: &str) -> Condition {
     let list = |name, weak| {
         let all = String::from_utf8_lossy(headers.get([prefix, name].concat())?.as_bytes());
         let etags = all.split(',').map(|it| it.trim().trim_start_matches(weak).trim_matches('"'));
-        Some(Vec::from_iter(etags).join(",")).filter(|_| !all.is_empty())
+        (!all.is_empty()).then(|| Vec::from_iter(etags).join(","))
     };
     Condition { if_match: list("if-match", ""), if_none_match: list("if-none-match", "W/") }
 }

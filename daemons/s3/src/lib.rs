@@ -212,8 +212,8 @@ impl Gateway {
         let counts = self.server.front.counts.clone();
         tokio::select! {
             () = self.server.serve(stop) => {}
-            never = mooseng_process::metrics::serve(self.metrics, METRICS, || counts.clone()) => match never {},
-            never = lifecycle::run_rounds(&self.stores, self.upload_expiry, self.day) => match never {},
+            never = mooseng_process::metrics::serve(self.metrics, METRICS, || counts.clone()) => never,
+            never = lifecycle::run_rounds(&self.stores, self.upload_expiry, self.day) => never,
         }
         end_sessions(&self.stores).await;
     }

@@ -2,7 +2,7 @@
 
 use super::answers::{from_xml, to_xml};
 use super::gate::Caller;
-use super::service::{Reply, reply};
+use super::service::{Reply, reply_xml};
 use super::{headers, settings};
 use futures_util::future::select_all;
 use hyper::HeaderMap;
@@ -13,7 +13,6 @@ use mooseng_objects::{Error, Expiration, Rights, Setting, Store, Sweeper, unchar
 use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Result, s3_error};
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::{Duration, UNIX_EPOCH};
 
 const RULES_MAX: usize = 1000;
@@ -152,12 +151,14 @@ pub async fn get_bucket_lifecycle_configuration(
 ) -> Reply<GetBucketLifecycleConfigurationOutput> {
     let setting = settings::load(&caller, &request.input.bucket, Setting::Lifecycle).await?;
     let lifecycle: BucketLifecycleConfiguration = from_xml(setting.document.as_bytes())?;
+    let mut response = reply_xml(&GetBucketLifecycleConfigurationOutput {
+        rules: Some(lifecycle.rules),
+        ..Default::default()
+    })?;
     // Terraform waits until it reads this default.
     let size = TransitionDefaultMinimumObjectSize::ALL_STORAGE_CLASSES_128K.to_owned();
-    reply(GetBucketLifecycleConfigurationOutput {
-        rules: Some(lifecycle.rules),
-        transition_default_minimum_object_size: Some(size.into()),
-    })
+    response.output.transition_default_minimum_object_size = Some(size.into());
+    Ok(response)
 }
 
 pub async fn delete_bucket_lifecycle(
@@ -169,13 +170,13 @@ pub async fn delete_bucket_lifecycle(
 
 /// Applies the rules of all buckets, and removes the uploads that have got no part for `upload_expiry`.
 /// Each export has rounds of its own, because its limit of load may make them slow.
-pub async fn run_rounds(stores: &[Store], upload_expiry: Duration, day: Duration) -> Infallible {
+pub async fn run_rounds(stores: &[Store], upload_expiry: Duration, day: Duration) -> ! {
     let pause = (day / ROUNDS).min(upload_expiry / 2);
     let rounds = stores.iter().map(|store| Box::pin(run_rounds_of(store, upload_expiry, pause)));
     select_all(rounds).await.0
 }
 
-async fn run_rounds_of(store: &Store, upload_expiry: Duration, pause: Duration) -> Infallible {
+async fn run_rounds_of(store: &Store, upload_expiry: Duration, pause: Duration) -> ! {
     let mut sweeper = Sweeper::default();
     // The buckets whose private keys this process has recorded.
     let mut searched = BTreeSet::new();

@@ -2,7 +2,7 @@
 
 use super::answers::{Answer, etag, owner, standard, time};
 use super::gate::Caller;
-use super::service::{Reply, reply};
+use super::service::{Reply, reply_xml};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as TOKEN, Engine};
 use mooseng_core::pb::KeyEntry;
 use mooseng_core::posix::objects::{PAGE_KEYS_MAX, common_prefix};
@@ -105,7 +105,7 @@ pub async fn list_objects(
     let asked = Asked::new(prefix, delimiter, max_keys, encoding_type.as_ref())?;
     let after = marker.unwrap_or_default();
     let found = asked.list(&caller, &bucket, &after, true).await?;
-    reply(ListObjectsOutput {
+    reply_xml(&ListObjectsOutput {
         name: Some(bucket),
         prefix: asked.shown(&asked.prefix),
         delimiter: asked.delimiter(),
@@ -134,7 +134,7 @@ pub async fn list_objects_v2(
     let after =
         after.ok_or_else(|| s3_error!(InvalidArgument, "the continuation token is invalid"))?;
     let found = asked.list(&caller, &input.bucket, &after, input.fetch_owner == Some(true)).await?;
-    reply(ListObjectsV2Output {
+    reply_xml(&ListObjectsV2Output {
         name: Some(input.bucket),
         prefix: asked.shown(&asked.prefix),
         delimiter: asked.delimiter(),
@@ -177,7 +177,7 @@ pub async fn list_object_versions(
             ..Default::default()
         }
     };
-    reply(ListObjectVersionsOutput {
+    reply_xml(&ListObjectVersionsOutput {
         name: Some(input.bucket),
         prefix: asked.shown(&asked.prefix),
         delimiter: asked.delimiter(),
@@ -228,7 +228,7 @@ pub async fn list_multipart_uploads(
         .iter()
         .filter(|it| it.1.is_empty())
         .map(|it| CommonPrefix { prefix: asked.shown(it.0) });
-    reply(ListMultipartUploadsOutput {
+    reply_xml(&ListMultipartUploadsOutput {
         bucket: Some(input.bucket),
         prefix: asked.shown(&asked.prefix),
         delimiter: asked.delimiter(),

@@ -8,7 +8,8 @@ use super::headers::{self, in_query, is_in, query};
 use super::schema;
 use hyper::http::Extensions;
 use hyper::{HeaderMap, Method, Uri};
-use quick_xml::events::{BytesText, Event};
+use quick_xml::escape::{EscapeError, ParseCharRefError};
+use quick_xml::events::{BytesRef, BytesText, Event};
 use s3s::dto::{ETagCondition, Range, Timestamp, TimestampFormat};
 use s3s::route::S3Route;
 use s3s::service::S3Service;
@@ -37,7 +38,7 @@ impl Original {
     }
 }
 
-/// Whether s3s would answer this header or part of a query with 400.
+/// Whether s3s might answer this header or part of a query with 400.
 fn is_odd(name: &str, value: &[u8]) -> bool {
     let text = || String::from_utf8_lossy(value);
     match name.strip_prefix("x-amz-copy-source-").filter(|it| it.starts_with("if-")).unwrap_or(name)
@@ -61,6 +62,17 @@ fn has_xml(method: &Method, uri: &Uri) -> bool {
     query(uri).any(|(name, _)| is_in(names, &name))
 }
 
+/// The character that a reference names by its number. Keys may have U+FFFE and U+FFFF, which XML
+/// forbids.
+fn character(reference: &BytesRef<'_>) -> quick_xml::Result<Option<char>> {
+    match reference.resolve_char_ref() {
+        Err(quick_xml::Error::Escape(EscapeError::InvalidCharRef(
+            ParseCharRefError::IllegalCharacter(code @ (0xFFFE | 0xFFFF)),
+        ))) => Ok(char::from_u32(code)),
+        other => other,
+    }
+}
+
 /// The same XML without CDATA, which s3s drops, and without references to characters, of which s3s
 /// refuses emoji.
 pub fn plain_xml(xml: &[u8]) -> quick_xml::Result<Vec<u8>> {
@@ -72,8 +84,8 @@ pub fn plain_xml(xml: &[u8]) -> quick_xml::Result<Vec<u8>> {
             Event::Eof => return Ok(writer.into_inner()),
             // s3s would take the text before a comment for the whole text.
             Event::Comment(_) | Event::PI(_) => continue,
-            Event::CData(data) => text(&data.decode()?),
-            Event::GeneralRef(name) => match name.resolve_char_ref()? {
+            Event::CData(data) => text(&data),
+            Event::GeneralRef(name) => match character(&name)? {
                 Some(character) => text(&character.to_string()),
                 None => Event::GeneralRef(name),
             },
@@ -120,6 +132,7 @@ impl S3Route for Mender {
         let (head, body) = self.serve(method, original, extensions, input).await?.into_parts();
         let mut response = S3Response::with_headers(body, head.headers);
         response.status = Some(head.status);
+        response.extensions = head.extensions;
         Ok(response)
     }
 }
@@ -166,6 +179,13 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
     use s3s::dto::Delete;
+
+    #[test]
+    fn a_reference_may_name_any_character_of_a_key() {
+        let plain = plain_xml(b"<Key>&#1;&#xFFFE;&#65535;</Key>").unwrap();
+        assert_eq!(plain, "<Key>\u{1}\u{FFFE}\u{FFFF}</Key>".as_bytes());
+        assert!(plain_xml(b"<Key>&#0;</Key>").is_err());
+    }
 
     proptest! {
         #[test]

@@ -3,7 +3,7 @@
 use super::answers::{Answer, blob, etag, standard, time};
 use super::gate::Caller;
 use super::headers::{self, KEPT, set, text, with_checksum};
-use super::service::{Reply, reply};
+use super::service::{Reply, reply, reply_xml};
 use super::{lifecycle, listings};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hyper::{HeaderMap, Uri};
@@ -235,5 +235,5 @@ pub async fn get_object_tagging(
 ) -> Reply<GetObjectTaggingOutput> {
     let object =
         caller.bucket(&request.input.bucket).await?.get(&request.input.key).await.answer()?;
-    reply(GetObjectTaggingOutput { tag_set: headers::tag_set(object.about), version_id: None })
+    reply_xml(&GetObjectTaggingOutput { tag_set: headers::tag_set(object.about), version_id: None })
 }

@@ -6,11 +6,9 @@ use super::bodies::{Exchange, is_chunked};
 use super::gate::Gate;
 use super::headers::{self, in_query, text};
 use super::mending::{Mender, Original};
-use super::service::Service;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 use s3s::auth::{S3Auth, SecretKey};
-use s3s::service::S3ServiceBuilder;
 use s3s::{Body, HttpRequest, HttpResponse, S3Error, S3Result, s3_error};
 use std::sync::{Arc, OnceLock};
 
@@ -47,9 +45,8 @@ impl S3Auth for Decoy {
 
 /// The answer of a service without a gate, which carries out no operation, to the head of a request.
 async fn check(gate: &Gate, auth: impl S3Auth, head: &Parts) -> S3Result<HttpResponse> {
-    let mut checker = S3ServiceBuilder::new(Service);
+    let mut checker = gate.ungated_builder();
     checker.set_auth(auth);
-    checker.set_host(gate.clone());
     let verdict = checker.build().call(HttpRequest::from_parts(head.clone(), Body::empty())).await;
     verdict.map_err(|why| s3_error!(InternalError, "{why:?}"))
 }

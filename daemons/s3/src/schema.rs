@@ -115,7 +115,7 @@ pub fn validate(xml: &[u8], root: Content) -> Result<(), String> {
     loop {
         let text = match reader.read_event().map_err(|why| why.to_string())? {
             Event::Start(start) => {
-                let name = mooseng_core::pb::clip(&String::from_utf8_lossy(start.name().0), 64);
+                let name = mooseng_core::pb::clip(start.name().0, 64);
                 let is_namespace = |it: Result<Attribute<'_>, _>| {
                     it.is_ok_and(|it| it.key.as_namespace_binding().is_some())
                 };
@@ -139,7 +139,7 @@ pub fn validate(xml: &[u8], root: Content) -> Result<(), String> {
             }
             Event::Eof if open.is_empty() => return Ok(()),
             Event::Eof => return Err("the XML ends unexpectedly".to_owned()),
-            Event::Text(text) => String::from_utf8_lossy(&text).into_owned(),
+            Event::Text(text) => str::to_owned(&text),
             Event::CData(_) | Event::GeneralRef(_) => "&".to_owned(),
             _ => continue,
         };

@@ -9,7 +9,6 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use mooseng_process::tls::{self, Tls};
 use s3s::{HttpRequest, HttpResponse};
-use std::convert::Infallible;
 use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -65,7 +64,7 @@ impl Server {
         loop {
             let stream = tokio::select! {
                 () = &mut stop => break,
-                never = tls::reload_at_hangup(tls.as_mut()) => match never {},
+                never = tls::reload_at_hangup(tls.as_mut()) => never,
                 stream = self.accept(&mut is_full) => stream,
             };
             self.admit(stream, tls.as_ref().map(Tls::acceptor), stopping.subscribe());
@@ -142,7 +141,7 @@ impl Connection {
     async fn answer(
         self: Arc<Connection>,
         request: HttpRequest<Incoming>,
-    ) -> Result<HttpResponse, Infallible> {
+    ) -> Result<HttpResponse, !> {
         let (head, body) = request.into_parts();
         let waits = head.headers.contains_key(EXPECT);
         let exchange = Exchange::new(&head.headers, body, self.is_secure);

@@ -1,9 +1,10 @@
 //! The operations that the gateway has. s3s answers all others with `NotImplemented`.
 
+use super::answers::Document;
 use super::gate::Caller;
 use super::lifecycle;
 use mooseng_objects::Stored;
-use s3s::{S3Request, S3Response, S3Result, dto};
+use s3s::{S3Request, S3Response, S3Result, dto, xml};
 
 /// The answer to an operation.
 pub type Reply<T> = S3Result<S3Response<T>>;
@@ -11,6 +12,14 @@ pub type Reply<T> = S3Result<S3Response<T>>;
 /// An answer without further headers.
 pub fn reply<T>(output: T) -> Reply<T> {
     Ok(S3Response::new(output))
+}
+
+/// An answer whose XML has keys or other texts of clients. s3s gets an empty output, so the caller
+/// must set those fields in it that become headers.
+pub fn reply_xml<T: xml::Serialize + Default>(output: &T) -> Reply<T> {
+    let mut response = S3Response::new(T::default());
+    response.extensions.insert(Document::of(output)?);
+    Ok(response)
 }
 
 /// The answer to a request that has stored an object.

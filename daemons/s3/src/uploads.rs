@@ -5,8 +5,8 @@ use super::answers::{Answer, etag, owner, standard, time};
 use super::bodies::{Exchange, PUT_BYTES_MAX, Receiver};
 use super::gate::Caller;
 use super::headers::{self, with_checksum};
-use super::service::{Reply, reply, reply_stored};
-use super::{listings, writes};
+use super::service::{Reply, reply, reply_xml};
+use super::{lifecycle, listings, writes};
 use mooseng_core::pb;
 use mooseng_objects::{Completion, PARTS_MAX};
 use s3s::dto::*;
@@ -17,7 +17,7 @@ fn number(asked: i32) -> S3Result<u32> {
     number.ok_or_else(|| s3_error!(InvalidArgument, "the part number must be between 1 and 10,000"))
 }
 
-/// The kind of checksum for an upload. The XML of s3s has no fields for the newer algorithms.
+/// The kind of checksum for an upload. The newer algorithms are only for single requests.
 fn kind(algorithm: &ChecksumAlgorithm, asked: Option<&ChecksumType>) -> S3Result<pb::Checksum> {
     let algorithm = algorithm.as_str().to_ascii_lowercase();
     let is_composite = match (&algorithm[..], asked.map(ChecksumType::as_str)) {
@@ -48,14 +48,16 @@ pub async fn create_multipart_upload(
         .transpose()?;
     let about = pb::About { checksum, ..headers::about(&request.headers)? };
     let about = with_canned(&bucket, &input.key, about, &request.headers).await?;
-    reply(CreateMultipartUploadOutput {
-        checksum_algorithm: input.checksum_algorithm,
-        checksum_type: about.checksum.as_ref().map(headers::type_of),
+    let checksum_type = about.checksum.as_ref().map(headers::type_of);
+    let mut response = reply_xml(&CreateMultipartUploadOutput {
         upload_id: Some(bucket.create_upload(&input.key, about).await.answer()?),
         bucket: Some(input.bucket),
         key: Some(input.key),
         ..Default::default()
-    })
+    })?;
+    response.output.checksum_algorithm = input.checksum_algorithm;
+    response.output.checksum_type = checksum_type;
+    Ok(response)
 }
 
 pub async fn upload_part(
@@ -131,7 +133,7 @@ pub async fn list_parts(
         last_modified: time(part.mtime_ns),
         ..with_checksum!(Part, part.checksum.as_ref(), 0)
     };
-    reply(ListPartsOutput {
+    reply_xml(&ListPartsOutput {
         bucket: Some(input.bucket),
         key: Some(input.key),
         upload_id: Some(input.upload_id),
@@ -153,6 +155,19 @@ pub async fn list_parts(
 }
 
 fn named_part(part: CompletedPart) -> S3Result<mooseng_objects::Part> {
+    let newer = [
+        part.checksum_md5,
+        part.checksum_sha512,
+        part.checksum_xxhash3,
+        part.checksum_xxhash64,
+        part.checksum_xxhash128,
+    ];
+    if newer.iter().any(Option::is_some) {
+        return Err(s3_error!(
+            MalformedXML,
+            "the checksum of a part must be a CRC32, CRC32C, CRC64NVME, SHA1 or SHA256"
+        ));
+    }
     let checksums = [
         ("crc32", part.checksum_crc32),
         ("crc32c", part.checksum_crc32c),
@@ -202,7 +217,9 @@ pub async fn complete_multipart_upload(
         checksum_type: checksum.map(headers::type_of),
         ..with_checksum!(CompleteMultipartUploadOutput, checksum, stored.about.parts)
     };
-    Ok(reply_stored(output, &stored))
+    let mut response = reply_xml(&output)?;
+    lifecycle::announce(&mut response.headers, stored.expiration.as_ref());
+    Ok(response)
 }
 
 pub async fn abort_multipart_upload(

@@ -2,6 +2,7 @@
 //! which the gateway lacks.
 
 use super::answers::custom;
+use super::bodies::SHA256;
 use super::headers::{in_query, is_in, query, text};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Uri};
@@ -13,8 +14,8 @@ const HEAD_BYTES_MAX: usize = 32 << 10;
 const PRESIGNED_SECONDS_MAX: i64 = 7 * 86_400;
 const SKEW_SECONDS_MAX: i64 = 900;
 /// The names in a query that the gateway knows, besides those with `x-`. s3s would take
-/// `DELETE /bucket?other` for the deletion of the bucket, and `PUT /bucket/key?renameObject` for an
-/// empty object.
+/// `DELETE /bucket?other` for the deletion of the bucket, and `PUT /bucket/key?other` for an empty
+/// object.
 const IN_QUERIES: &str = "acl attributes delete location tagging uploads versioning versions partNumber uploadId \
     continuation-token delimiter encoding-type key-marker marker part-number-marker prefix start-after upload-id-marker \
     version-id-marker accelerate cors encryption lifecycle logging notification object-lock ownershipControls policy \
@@ -88,9 +89,15 @@ pub fn vet_head(Parts { uri, headers, .. }: &Parts) -> S3Result {
             "a request must have exactly one Signature Version 4 signature for the service s3"
         )
     })?;
+    // s3s also takes a hash in base64, with which the receiver would not compare the body.
+    let is_understood = |hash: &str| {
+        hash.len() == 64 || hash == "UNSIGNED-PAYLOAD" || hash.starts_with("STREAMING-")
+    };
+    if !text(headers, SHA256).is_none_or(is_understood) {
+        return Err(s3_error!(SignatureDoesNotMatch, "invalid header: {SHA256}"));
+    }
     // Otherwise the holder of a URL for a PUT could add x-amz-copy-source, and so copy any object.
-    let must_be_signed =
-        |name: &&str| name.starts_with("x-amz-") && *name != "x-amz-content-sha256";
+    let must_be_signed = |name: &&str| name.starts_with("x-amz-") && *name != SHA256;
     let mut names = headers.keys().map(|name| name.as_str()).filter(must_be_signed).chain(["host"]);
     match names.find(|name| !signed.split(';').any(|it| it == *name)) {
         Some(name) => {
@@ -139,7 +146,7 @@ pub fn vet_features(operation: &str, method: &Method, uri: &Uri, headers: &Heade
         {
             return Err(s3_error!(NotImplemented, "the gateway does not support {name:?}"));
         }
-        vet_version(Some(&value[..]).filter(|_| name == "versionId"))?;
+        vet_version((name == "versionId").then_some(&value))?;
     }
     Ok(())
 }

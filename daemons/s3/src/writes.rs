@@ -5,7 +5,7 @@ use super::answers::{Answer, etag, time};
 use super::bodies::Receiver;
 use super::gate::Caller;
 use super::headers::{self, text, with_checksum};
-use super::service::{Reply, reply, reply_stored};
+use super::service::{Reply, reply, reply_stored, reply_xml};
 use super::vetting::vet_version;
 use futures_util::future::join_all;
 use hyper::HeaderMap;
@@ -170,8 +170,8 @@ pub async fn delete_objects(
             }
         }
     }
-    let deleted = Some(deleted).filter(|_| quiet != Some(true));
-    reply(DeleteObjectsOutput { deleted, errors: Some(errors), ..Default::default() })
+    let deleted = (quiet != Some(true)).then_some(deleted);
+    reply_xml(&DeleteObjectsOutput { deleted, errors: Some(errors), ..Default::default() })
 }
 
 pub async fn put_object_tagging(

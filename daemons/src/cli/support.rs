@@ -79,7 +79,7 @@ fn commands(common: &Common) -> Vec<(String, Command)> {
     let command = |line: &str| {
         let mut words = line.split(' ');
         let program = words.next().unwrap_or_default();
-        let beside = Some(own.with_file_name(program)).filter(|_| program.starts_with("mooseng"));
+        let beside = program.starts_with("mooseng").then_some(own.with_file_name(program));
         let mut command = Command::new(beside.unwrap_or(program.into()));
         command.args(words);
         (line.to_owned(), command)

@@ -11,7 +11,6 @@ use mooseng_core::seam::Mutex;
 use mooseng_process::fail::Fail;
 use serde::Serialize;
 use serde_json::{Value, json};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -80,7 +79,7 @@ impl Api {
 
     /// Keeps the credential's list of masters current, whether or not a browser is open. Otherwise
     /// the dashboard would be locked out once most masters have been replaced.
-    pub(super) async fn follow_masters(&self) -> Infallible {
+    pub(super) async fn follow_masters(&self) -> ! {
         let refresh = async || {
             let masters = self.connect(true)?;
             // The first call selects the user's credential for this cluster.

@@ -16,7 +16,6 @@ use mooseng_process::config::address;
 use mooseng_process::fail::Fail;
 use mooseng_process::tls::Tls;
 use mooseng_process::{http, logging, out, say, signals};
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -102,7 +101,7 @@ pub(crate) async fn run(locator: Locator, json: bool, args: &Args) -> Result<(),
     } else {
         say!("{}", dashboard.url);
     }
-    match dashboard.serve().await {}
+    dashboard.serve().await
 }
 
 /// A service that cannot record changes to the masters would be locked out months later.
@@ -158,7 +157,7 @@ impl Dashboard {
     }
 
     /// Serves until the future is dropped.
-    pub(crate) async fn serve(self) -> Infallible {
+    pub(crate) async fn serve(self) -> ! {
         let asset = |kind: &'static str, text: &'static str| {
             get(async move || ([(header::CONTENT_TYPE, kind)], text))
         };

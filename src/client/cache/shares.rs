@@ -238,7 +238,7 @@ impl Cache {
         if let Some(inode) = self.table.peek(dir)
             && let Some(names) = &mut inode.lock().dir
         {
-            names.lasting.end(Some(&notice.name[..]).filter(|_| !notice.held));
+            names.lasting.end((!notice.held).then_some(&notice.name[..]));
         }
     }
 }

@@ -52,6 +52,6 @@ impl Syncs {
     }
 
     fn raise_count(&self) {
-        _ = self.count.fetch_update(Relaxed, Relaxed, |count| Some(count.wrapping_add(1).max(1)));
+        _ = self.count.try_update(Relaxed, Relaxed, |count| Some(count.wrapping_add(1).max(1)));
     }
 }

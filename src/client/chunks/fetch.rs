@@ -188,7 +188,7 @@ impl Fetcher {
             let until =
                 self.now() + if has_waited { self.limits.connect_deadline / 10 } else { patience };
             if let Err(error) = self.fetch(chunk, low, high, until).await {
-                *self.check_failed.lock() = Some(self.now()).filter(|_| error == ReadError::Failed);
+                *self.check_failed.lock() = (error == ReadError::Failed).then_some(self.now());
                 return Err(error);
             }
             low = high;

@@ -473,7 +473,7 @@ impl FileState {
             read.is_passed |= overlap(&read.bytes, bytes);
         }
         // The threads outside of the mount's PID namespace all have the number 0.
-        let own = Some(Some(thread)).filter(|_| thread != 0 || !self.is_shared());
+        let own = (thread != 0 || !self.is_shared()).then_some(Some(thread));
         self.reads.iter().any(|read| Some(read.0) != own && overlap(&read.1, bytes))
     }
 

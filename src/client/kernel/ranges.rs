@@ -38,7 +38,7 @@ impl Frontend {
                 }
             }
             FALLOC_FL_PUNCH_HOLE | FALLOC_FL_ZERO_RANGE => {
-                changed = Some(call.ino).filter(|_| clears_setid && self.has_setid(call));
+                changed = (clears_setid && self.has_setid(call)).then_some(call.ino);
                 self.files.with(call.ino, |file| file.punches(off..off.saturating_add(len)));
                 let punched = client.punch(handle, (off, len), keep_size, clears_setid).await;
                 self.drop_if_unknown(call, punched).await
@@ -72,7 +72,7 @@ impl Frontend {
         if len < shrunk!(CLONED_BYTES_MIN, 4096) && !ends_large_file && !source.id.is_past() {
             return self.settle(call, Err(Errno::EXDEV));
         }
-        let changed = Some(call.ino).filter(|_| clears_setid && self.has_setid(call));
+        let changed = (clears_setid && self.has_setid(call)).then_some(call.ino);
         let _waiting = self.files.waits(call.ino, Wait::Write, 0..0);
         let cloned = self.client.clone_range(from, to, len, clears_setid).await;
         let outcome = self.drop_if_unknown(call, cloned).await;

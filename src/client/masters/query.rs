@@ -145,7 +145,7 @@ impl Queries {
 
     fn take_expected_read(&self) -> bool {
         let less = |count: u32| count.checked_sub(1);
-        self.expected_reads.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
+        self.expected_reads.try_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
     }
 
     /// Sends a query and waits for the answer. An errno in it is returned as the error.

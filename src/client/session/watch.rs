@@ -278,7 +278,8 @@ impl Watcher {
         }
         let lease = self.session.leases.current();
         let holding = self.session.leases.any();
-        let shares = Some(self.notices.heard()).filter(|_| self.session.cache.wants_shares());
+        let heard = self.notices.heard();
+        let shares = self.session.cache.wants_shares().then_some(heard);
         let wait = match shares {
             _ if holding => WAIT_HOLDING.min(limits.keepalive),
             Some(heard) if heard.generation != 0 => WAIT_SHARING.min(limits.keepalive),

@@ -3,7 +3,7 @@
 //! They are counted, because a simulated thread must not pause while it holds one: the next task that
 //! wants the lock would block the whole simulation. They also let a test's scheduler switch threads.
 
-use parking_lot::lock_api::{self, GuardNoSend, RawMutex};
+use parking_lot::lock_api::{self, RawMutex};
 use std::cell::Cell;
 
 /// As `parking_lot::Mutex`.
@@ -35,31 +35,34 @@ pub struct Counted(parking_lot::RawMutex);
 // SAFETY: the inner lock gives the exclusion.
 unsafe impl RawMutex for Counted {
     const INIT: Counted = Counted(parking_lot::RawMutex::INIT);
-    type GuardMarker = GuardNoSend;
+    type Guard = <parking_lot::RawMutex as RawMutex>::Guard;
 
-    fn lock(&self) {
-        match PREEMPT.get() {
+    fn lock(&self) -> Self::Guard {
+        let guard = match PREEMPT.get() {
             None => self.0.lock(),
-            Some(preempt) => {
+            Some(preempt) => loop {
                 preempt();
-                while !self.0.try_lock() {
-                    preempt();
+                if let Some(guard) = self.0.try_lock() {
+                    break guard;
                 }
-            }
-        }
+            },
+        };
         HELD.set(HELD.get() + 1);
+        guard
     }
 
-    fn try_lock(&self) -> bool {
-        let is_taken = self.0.try_lock();
-        HELD.set(HELD.get() + u32::from(is_taken));
-        is_taken
+    fn try_lock(&self) -> Option<Self::Guard> {
+        self.0.try_lock().inspect(|_| HELD.set(HELD.get() + 1))
     }
 
-    unsafe fn unlock(&self) {
+    fn is_locked(&self) -> bool {
+        self.0.is_locked()
+    }
+
+    unsafe fn unlock(&self, guard: Self::Guard) {
         HELD.set(HELD.get() - 1);
-        // SAFETY: the caller holds this lock, and so the inner one.
-        unsafe { self.0.unlock() };
+        // SAFETY: the caller holds this lock, and so the inner one, whose guard this is.
+        unsafe { self.0.unlock(guard) };
         if let Some(preempt) = PREEMPT.get().filter(|_| !std::thread::panicking()) {
             preempt();
         }

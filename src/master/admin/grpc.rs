@@ -12,7 +12,6 @@ use mooseng_core::mark;
 use mooseng_core::seam::{self, real};
 use mooseng_core::trust::Stage;
 use mooseng_wire::{Handshakes, tls};
-use std::convert::Infallible;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -85,7 +84,7 @@ impl AdminServer {
                 poll_fn(move |cx| incoming.poll_recv(cx).map(|io| io.map(io::Result::Ok)));
             let served = tokio::select! {
                 served = server.serve_with_incoming_shutdown(incoming, stopped) => served,
-                never = accept(listener, shared, accepted) => match never {},
+                never = accept(listener, shared, accepted) => never,
             };
             if let Err(error) = served {
                 tracing::error!(%error, "the gRPC service stopped");
@@ -110,11 +109,7 @@ impl AdminServer {
 }
 
 /// Accepts connections and finds out who calls. At most [`CONNECTIONS_MAX`] are served at once.
-async fn accept(
-    listener: TcpListener,
-    shared: Arc<Shared>,
-    accepted: mpsc::Sender<Bounded>,
-) -> Infallible {
+async fn accept(listener: TcpListener, shared: Arc<Shared>, accepted: mpsc::Sender<Bounded>) -> ! {
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut handshakes = Handshakes::new(CONNECTIONS_MAX);
     let mut is_failing = false;

@@ -139,7 +139,7 @@ fn needs(shared: &Shared) -> Result<Vec<Need>, TableError> {
     let lacks = vec![Lack { place: Place::Tables, least, wanted: least + least / 8 }];
     let tables =
         Need { reason: Reason::Tables, lacks, count: 1, free_bytes: 0, age: Duration::ZERO };
-    let tables = Some(tables).filter(|_| excess > 0);
+    let tables = (excess > 0).then_some(tables);
     Ok([of_writers(shared, &servers), of_margin(shared, &servers), tables]
         .into_iter()
         .flatten()

@@ -515,7 +515,7 @@ impl Shares {
             let open = (sharer.last - sharer.acknowledged) as usize;
             sharer.open.drain(..sharer.open.len().saturating_sub(open));
         }
-        sharer.waiting = Some(waiting).filter(|_| is_current && heard.received >= sharer.last);
+        sharer.waiting = (is_current && heard.received >= sharer.last).then_some(waiting);
         if sharer.acknowledged >= FIRST {
             self.unknown.remove(&session);
         }

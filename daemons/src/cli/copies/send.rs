@@ -9,7 +9,6 @@ use mooseng_offsite::send::{Options, Progress, Report, send};
 use mooseng_process::fail::Fail;
 use mooseng_process::{out, units};
 use serde_json::json;
-use std::convert::Infallible;
 use std::fs::{File, TryLockError};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -87,7 +86,7 @@ pub(crate) fn run(common: &Common, args: &Args) -> Result<(), Fail> {
         let progress = Progress::default();
         let sent = tokio::select! {
             sent = send(&client, &archive, &options, &progress) => sent,
-            never = show(&progress) => match never {},
+            never = show(&progress) => never,
         };
         // The session has changed nothing, so its end cannot lose anything.
         let _ = client.end().await;
@@ -106,7 +105,7 @@ pub(super) async fn connect(common: &Common, credential: &Path) -> Result<Arc<Cl
     connect_after_restore(credential, limits, &config.cluster.survivor).await.map_err(Fail::new)
 }
 
-async fn show(progress: &Progress) -> Infallible {
+async fn show(progress: &Progress) -> ! {
     let bar = super::bar();
     loop {
         tokio::time::sleep(BAR_PERIOD).await;

@@ -205,8 +205,8 @@ fn damage_to_the_only_copy_is_an_error_and_never_wrong_bytes() {
         paths.push(replica_file(&cluster, &chunk, &chunk["replicas"][0]));
     }
     mount.unmount();
-    for server in 0..2 {
-        cluster.chunkservers[server].take().unwrap().stop();
+    for server in &mut cluster.chunkservers[..2] {
+        server.take().unwrap().stop();
     }
     rows.iter().zip(&paths).for_each(|(row, path)| row.damage.apply(path));
     cluster.start_all();

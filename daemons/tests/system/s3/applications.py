@@ -1,11 +1,17 @@
 """What applications need beyond objects: odd requests, CORS, forms, policies and lifecycle."""
 
+import hashlib
 import json
 import os
 import subprocess
 import time
+from base64 import b64encode
 from pathlib import Path
 from typing import Any
+
+from botocore.auth import S3SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
 
 from harness import (
     KEY,
@@ -88,6 +94,53 @@ def check_xml_names_the_right_keys(one: Bucket, two: Bucket, home: Path) -> None
     )
     odd.delete_objects(Delete={"Objects": []})
     assert one.keys() == ["report"]
+
+
+def signed(method: str, path: str, body: bytes = b"", headers: Any = None) -> dict[str, str]:
+    """The headers of a signed request whose answer or form the SDK would not accept."""
+    request = AWSRequest(method, PLAIN + path, headers, body)
+    credentials = Credentials(KEY["access_key_id"], KEY["secret_access_key"])
+    S3SigV4Auth(credentials, "s3", "us-east-1").add_auth(request)
+    return dict(request.headers)
+
+
+def check_xml_has_control_characters(one: Bucket, two: Bucket, home: Path) -> None:
+    def ask(method: str, rest: str, body: bytes = b"") -> tuple[int, bytes]:
+        path = f"/{one.name}{rest}"
+        return raw(method, path, body, signed(method, path, body))
+
+    one.put_object("a\x01b")
+    for method, rest, body in [
+        ("GET", "", b""),
+        ("GET", "?list-type=2", b""),
+        ("GET", "?versions", b""),
+        ("POST", "/a%01b?uploads", b""),
+        ("GET", "?uploads", b""),
+        ("POST", "?delete", b"<Delete><Object><Key>a&#1;b</Key></Object></Delete>"),
+    ]:
+        status, xml = ask(method, rest, body)
+        assert status == 200 and b"<Key>a&#1;b</Key>" in xml, (rest, xml)
+    assert one.keys() == []
+    assert ask("GET", "?max-keys=%01")[0] == 400
+
+
+def check_mended_requests_may_be_large(one: Bucket, two: Bucket, home: Path) -> None:
+    data = os.urandom(2 * MIB)
+    for bucket in one, two:
+        bucket.put_object("a", Body=data, Headers={"Expires": "0"})
+        assert bucket.read("a") == data
+    path = f"/{one.name}?delete"
+    xml = b"<Delete><Object><Key>a</Key></Object>" + b" " * 2 * MIB + b"</Delete>"
+    assert raw("POST", path, xml, signed("POST", path, xml))[0] == 200 and one.keys() == []
+
+
+def check_a_signature_binds_body_and_operation(one: Bucket, two: Bucket, home: Path) -> None:
+    digest = b64encode(hashlib.sha256(b"right").digest()).decode()
+    hashed = {"x-amz-content-sha256": digest}
+    assert raw("PUT", one.url("put_object", "a"), b"wrong", hashed)[0] == 403
+    old = Bucket(one.name, client(KEY, version="s3"))
+    assert raw("PUT", old.url("put_object", "a") + "&x-id=PutObjectAcl", b"right")[0] == 200
+    assert one.read("a") == b"right"
 
 
 def check_files_of_mounts_have_types(one: Bucket, two: Bucket, home: Path) -> None:

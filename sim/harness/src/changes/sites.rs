@@ -279,7 +279,9 @@ impl Visit<'_> for Finder<'_> {
     fn visit_arm(&mut self, arm: &syn::Arm) {
         self.scoped(|finder| {
             visit::visit_arm(finder, arm);
-            arm.guard.iter().for_each(|(_, condition)| finder.force(condition, false));
+            if let syn::Pat::Guard(guarded) = &arm.pat {
+                finder.force(&guarded.guard, false);
+            }
         });
     }
 

@@ -120,7 +120,8 @@ fn check(world: &World, ledger: &Ledger) {
 /// The numbers of all records up to the first one whose check is wrong.
 fn numbers(bytes: &[u8]) -> Vec<u64> {
     let word = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
-    let records = bytes.chunks_exact(RECORD).map(|record| (word(&record[..8]), word(&record[8..])));
+    let records =
+        bytes.as_chunks::<RECORD>().0.iter().map(|record| (word(&record[..8]), word(&record[8..])));
     records.take_while(|(number, check)| *check == !number).map(|(number, _)| number).collect()
 }
 
@@ -171,7 +172,7 @@ async fn ask(context: NodeContext, ledger: Ledger) {
     // Makes the numbers of each client and each of its processes different.
     let tag = u64::from(context.ip.octets()[3]) << 48 | context.incarnation << 32;
     let server = |count: u64| (count % u64::from(SERVERS)) as u8;
-    for count in 0.. {
+    for count in 0..=u64::MAX {
         let to = server(count);
         let number = tag | count;
         if context.skips() {

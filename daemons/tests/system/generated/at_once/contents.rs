@@ -100,7 +100,7 @@ impl Board {
     pub fn check_log(&self, trace: &Trace, read: impl FnOnce() -> Verdict<Vec<u8>>) -> Verdict {
         let synced: [usize; ACTORS] = std::array::from_fn(|a| self.lines(a).synced.load(SeqCst));
         let mut seen = [0; ACTORS];
-        for (index, found) in read()?.chunks_exact(LINE_BYTES).enumerate() {
+        for (index, found) in read()?.as_chunks::<LINE_BYTES>().0.iter().enumerate() {
             let actor = usize::from(found[0]) % ACTORS;
             let detail = || format!("\"{}\" at {}", found.escape_ascii(), index * LINE_BYTES);
             trace.check(

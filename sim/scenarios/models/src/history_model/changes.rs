@@ -124,7 +124,7 @@ impl Run {
                 let [bytes, inodes] =
                     *self.rng.pick(&[[0, 0], [0, 0], [60_000, 0], [0, 20], [900_000, 90]]);
                 let bytes = Some(bytes);
-                let inodes = Some(inodes).filter(|_| self.rng.chance(3, 4));
+                let inodes = self.rng.chance(3, 4).then_some(inodes);
                 let limit = pb::LimitCmd { volume, bytes, inodes, lenient: false, owner: None };
                 expect(limit, self.usage(Usage::Limit(limit)), Ok(0));
             }

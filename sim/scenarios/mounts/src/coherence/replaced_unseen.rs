@@ -99,7 +99,7 @@ fn paths(round: u32) -> [String; 2] {
 
 async fn keep_busy(kernel: &Arc<Kernel>, prefix: &str) {
     let process = kernel.process();
-    for number in 0.. {
+    for number in 0..=i32::MAX {
         let _ = process.stat(&format!("{prefix}{number}")).await;
         tokio::time::sleep(Duration::from_millis(1)).await;
     }

@@ -163,7 +163,7 @@ fn judge(gaps: &mut [Duration]) {
 async fn writes_on(machine: Machine, progress: Arc<Progress>) {
     let client = machine.mount().await;
     progress.last_ns.store(trace::now_ns(), Relaxed);
-    for number in 0.. {
+    for number in 0..=u64::MAX {
         match make(&client, number).await {
             Ok(()) => progress.advance(),
             Err(errno) => {

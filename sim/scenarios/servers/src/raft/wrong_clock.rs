@@ -233,7 +233,7 @@ async fn makes_directories(machine: Machine, watch: Arc<Watch>) {
     let client = machine.mount().await;
     let context = &machine.context;
     let new = NewNode { kind: FileKind::Directory, mode: 0o755, uid: 1, gid: 1, rdev: 0 };
-    for number in 0.. {
+    for number in 0..=i32::MAX {
         let began_ms = watch.look();
         let name = format!("directory {number}");
         match client.mkdir(ROOT, name.as_bytes(), new).await {

@@ -87,7 +87,7 @@ async fn observer_comes_first(day: &Day) {
 
 async fn writes(machine: Machine) {
     let client = machine.mount().await;
-    for nth in 0.. {
+    for nth in 0..=i32::MAX {
         make(&client, &format!("f{}", nth % 5)).await;
         sleep(Duration::from_millis(700)).await;
     }

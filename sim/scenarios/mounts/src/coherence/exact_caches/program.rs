@@ -320,7 +320,7 @@ impl Program {
         if is_unsure {
             stats::count("reads not judged beside two changes of size");
         }
-        Ok(Seen { attr, content: Some(content).filter(|_| !is_unsure) })
+        Ok(Seen { attr, content: (!is_unsure).then_some(content) })
     }
 
     async fn list(&mut self, fd: Fd) -> Result<Content, Errno> {
