@@ -412,7 +412,7 @@ mod tests {
         for (line, says) in [
             ("A --only appends", "--only appends requires --second"),
             ("A --against B --second A", "once for each --against"),
-            ("A --against B --second A --second A", "/B through another mount, but"),
+            ("A --against B --second A --second A", "/B on another mount, but"),
         ] {
             let fail = measure(&scratch.args(line), false).err().expect(line);
             assert!(fail.code() == 2 && fail.to_string().contains(says), "{line}: {fail}");
