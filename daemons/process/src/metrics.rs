@@ -94,7 +94,7 @@ impl Collector for Family {
         let mut family = encoder.encode_descriptor(&self.name, self.meaning, None, self.kind)?;
         for (values, value) in &self.series {
             let labels: Vec<_> =
-                self.labels.iter().copied().zip(values.iter().map(|text| escaped(text))).collect();
+                self.labels.iter().copied().zip(values.iter().map(String::as_str)).collect();
             if labels.is_empty() {
                 value.encode(&mut family, self.kind)?;
             } else {
@@ -120,7 +120,7 @@ impl Value {
             }
             (Value::Duration(time), _) => series.encode_gauge(&time.as_secs_f64()),
             (Value::Times(times), _) => {
-                let bounds = BOUNDS_US.iter().map(|us| *us as f64 / 1e6).chain([f64::MAX]);
+                let bounds = BOUNDS_US.iter().map(|us| *us as f64 / 1e6).chain([f64::INFINITY]);
                 let buckets: Vec<_> = bounds.zip(times.buckets).collect();
                 let sum = times.sum_us as f64 / 1e6;
                 let count = times.buckets.iter().sum();
@@ -128,11 +128,6 @@ impl Value {
             }
         }
     }
-}
-
-/// The library writes the values of labels as they are.
-fn escaped(text: &str) -> String {
-    text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }
 
 /// The metrics of this sample in Prometheus' text format 0.0.4.
@@ -270,5 +265,18 @@ mod tests {
             r#"mooseng_free_bytes{disk="a\"}\\\nb"} 3"#,
         ];
         assert_eq!(render(SOME, &()).lines().collect::<Vec<_>>(), lines);
+    }
+
+    /// Prometheus computes no quantiles without that bucket.
+    #[test]
+    fn the_last_bucket_of_a_histogram_has_no_bound() {
+        const SOME: &[Metric<Histogram>] = metric_list! {
+            Histogram wait_seconds [] "Waits." |times| vec![(Vec::new(), Value::Times(*times))];
+        };
+        let text = render(SOME, &Histogram { buckets: [1; _], sum_us: 0 });
+
+        let all = BOUNDS_US.len() + 1;
+        let last = format!(r#"mooseng_wait_seconds_bucket{{le="+Inf"}} {all}"#);
+        assert_eq!(text.lines().last(), Some(&last[..]), "{text}");
     }
 }
