@@ -19,7 +19,7 @@ use bytes::Bytes;
 use fresh_paths::{FreshPaths, Walk};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
-use mooseng_core::pb::FileKind;
+use mooseng_core::pb::{Attr, FileKind};
 use mooseng_core::seam::{Mono, Mutex, now};
 use mooseng_core::{guard, shrunk};
 use std::collections::BTreeMap;
@@ -93,6 +93,10 @@ impl Frontend {
     fn second_walk(&self, thread: u32, kind: Kind, ino: InodeId) -> Option<Walk> {
         let fresh = &self.callers.fresh_paths;
         if precedes_call(kind) {
+            // Until it has reached the stale name, the walk may wait long for a directory's lock.
+            if guard!(SLOW_WALK_IS_NOT_FRESH, self.callers.stale_directory(thread).is_some()) {
+                fresh.goes_on(thread);
+            }
             fresh.passes(thread, ino);
         }
         (!precedes_call(kind) && !may_come_late(kind)).then(|| fresh.take(thread))?
@@ -262,6 +266,8 @@ struct Retry {
     stale_name: Option<Name>,
     /// Other directories in which the second attempt has looked that name up.
     searched: Vec<InodeId>,
+    /// That name, if the second attempt has just looked it up and must send another request.
+    revalidated: Option<Name>,
     /// If the thread is in a rename, it has got the source since then.
     began: Mono,
     /// When the request got ESTALE, or the end of the latest wait for the masters.
@@ -287,6 +293,15 @@ impl Repeat {
     pub(super) fn may_hold(self, kind: FileKind, given: Mono) -> bool {
         let checks_directory = self.after == Kind::Getattr && kind == FileKind::Directory;
         (self.after == Kind::Rename || checks_directory) && given >= self.began
+    }
+
+    /// Whether the call cannot end without a request about the file that it has found, once the
+    /// file's attributes have expired. An open checks permissions, and the owner's change passes
+    /// the kernel's own checks.
+    pub(super) fn must_use(self, file: &Attr, user: u32) -> bool {
+        let changes = matches!(self.after, Kind::Setattr | Kind::Setxattr | Kind::Removexattr);
+        let is_owner = user == 0 || user == file.uid;
+        file.kind() == FileKind::Regular && (self.after == Kind::Open || (changes && is_owner))
     }
 }
 
@@ -350,13 +365,20 @@ impl Callers {
         }
     }
 
-    /// Whether this lookup repeats a call. Only one lookup in each directory does.
+    /// Whether this lookup repeats a call. Only one lookup in each directory does, except after
+    /// [`Callers::may_look_again`].
     ///
     /// The name counts in any directory, because its own may have been replaced. But only there does
     /// it end the search: a directory further up in the path may have the same name.
     pub(super) fn take_repeat(&self, call: Call, name: &[u8]) -> Option<Repeat> {
         let mut retries = (call.attempt == Attempt::Second).then(|| self.retries.lock())?;
         let retry = retries.get_mut(&call.caller.thread)?;
+        let repeat = Repeat { after: retry.kind, began: retry.began };
+        let is_again = retry.revalidated.take().is_some_and(|it| it.0 == call.ino && it.1 == name);
+        if guard!(SECOND_LOOKUP_GETS_STAND_IN, is_again) {
+            return Some(repeat);
+        }
+
         let (dir, _) = retry.stale_name.as_ref().filter(|(_, stale)| stale == name)?;
         if retry.searched.contains(&call.ino) {
             return None;
@@ -367,7 +389,16 @@ impl Callers {
         } else {
             retry.stale_name = None;
         }
-        Some(Repeat { after: retry.kind, began: retry.began })
+        Some(repeat)
+    }
+
+    /// Records that the repeated call goes on after this lookup. If the lookup has revalidated a
+    /// cached name, the kernel looks the name up once more. So if the thread's next request is that
+    /// lookup, it cannot be the target of a new rename.
+    pub(super) fn may_look_again(&self, call: Call, name: &[u8]) {
+        if let Some(retry) = self.retries.lock().get_mut(&call.caller.thread) {
+            retry.revalidated = Some((call.ino, Bytes::copy_from_slice(name)));
+        }
     }
 
     /// The directory of the name that the thread's repeated call has not looked up yet.
@@ -421,6 +452,7 @@ impl Callers {
         let goes_on = retry.absent.is_none() || accepts_absent_name(kind) || checks;
         if retry.is_recent() && goes_on && (precedes_call(kind) || same_call(retry.kind, kind)) {
             retry.asked = now();
+            retry.revalidated.take_if(|_| kind != Kind::Lookup);
             return Attempt::Second;
         }
         all.remove(&caller);
@@ -443,6 +475,7 @@ impl Callers {
             kind,
             stale_name,
             searched: Vec::new(),
+            revalidated: None,
             began: now,
             since: now,
             absent: None,

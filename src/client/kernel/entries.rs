@@ -94,7 +94,14 @@ impl Frontend {
             self.drop_old_name(parent, attr).await;
         }
         self.files.make_way(found.as_mut().ok()).await;
-        self.entry(call, (parent, name), found)
+        let mut entry = self.entry(call, (parent, name), found)?;
+
+        if repeat.is_some_and(|repeat| repeat.must_use(&entry.attr, call.caller.user)) {
+            // With cached attributes the kernel could deny the call, and the mount would not see it end.
+            entry.ttl = Duration::ZERO;
+            self.callers.may_look_again(call, name);
+        }
+        Ok(entry)
     }
 
     /// [`Frontend::getattr`] from the client's caches; `None` if the masters must be asked.

@@ -63,6 +63,9 @@ impl Kernel {
         let mut outcome = attempt(first).await;
         if matches!(outcome, Err(Errno::ESTALE)) {
             stats::count("calls repeated after ESTALE");
+            if let stall_ms @ 1.. = self.repeats_after_ms.load(Relaxed) {
+                tokio::time::sleep(Duration::from_millis(stall_ms)).await;
+            }
             outcome = attempt(Try { again: true, ..first }).await;
         }
         self.forget_unused();

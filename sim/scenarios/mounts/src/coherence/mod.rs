@@ -38,6 +38,8 @@ pub static SUBJECT: Subject = Subject {
         replaced_unseen::SCENARIO,
         replaced_unseen::LINK_REMOVED,
         replaced_unseen::TWICE,
+        replaced_unseen::SLOW_REPEAT,
+        replaced_unseen::BETWEEN_LOOKUPS,
         attribute_age::SCENARIO,
         truncate_under_reader::SCENARIO,
         listed_while_renamed::SCENARIO,

@@ -258,6 +258,10 @@ pub(super) const ALL: &[Planted] = planted! {
         "such a call fails if the kernel checks the permissions of a parent when it repeats the call";
     PARENT_OF_SAME_NAME_ENDS_REPEAT in [replaced_twice_unseen 4]:
         "such a call fails if the file has the same name as its directory";
+    SECOND_LOOKUP_GETS_STAND_IN in [replaced_between_lookups 2]:
+        "a repeated open fails if the file is replaced again after the kernel has revalidated its name";
+    SLOW_WALK_IS_NOT_FRESH in [slow_repeat_unseen 8]:
+        "a repeated open fails if it has waited for a lock, and another directory is being replaced";
     KERNEL_KEEPS_STAND_IN in [replaced_twice_unseen 4]:
         "a repeated call looks its name up twice, and gets another stand-in if the file is replaced again";
     OLD_KERNEL_KEEPS_FORMER_NAME in [replaced_unseen 4]:

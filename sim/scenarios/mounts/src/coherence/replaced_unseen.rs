@@ -3,7 +3,7 @@
 //! name cannot be expired.
 //!
 //! Checked: calls on the replaced name succeed (O7), and the same rename cannot succeed again (O1). Not
-//! checked: a second replacement during a call other than stat.
+//! checked: a second replacement during a change by another user than the owner.
 
 use mooseng_core::errno::Errno;
 use mooseng_sim_support::calm_day::{CalmDay, Machine};
@@ -47,6 +47,34 @@ pub const TWICE: Scenario = Scenario {
         Box::pin(async move {
             let day = CalmDay::new(seed).shares(true).latency_us(2_000, 5_000).begin().await;
             let program = day.program(1, stat_beside_replacements);
+            program.ends(Duration::from_secs(500), "the programs do not end").await;
+        })
+    },
+    ..SCENARIO
+};
+
+pub const BETWEEN_LOOKUPS: Scenario = Scenario {
+    name: "replaced_between_lookups",
+    about: "such a mount repeats an open or chmod, and the file is replaced between its two lookups",
+    seeds: 2,
+    run: |seed| {
+        Box::pin(async move {
+            let day = CalmDay::new(seed).shares(false).latency_us(2_000, 5_000).begin().await;
+            let program = day.program(1, use_beside_replacements);
+            program.ends(Duration::from_secs(500), "the programs do not end").await;
+        })
+    },
+    ..SCENARIO
+};
+
+pub const SLOW_REPEAT: Scenario = Scenario {
+    name: "slow_repeat_unseen",
+    about: "such a mount repeats an open late, while it doubts all paths",
+    seeds: 2,
+    run: |seed| {
+        Box::pin(async move {
+            let day = CalmDay::new(seed).shares(true).latency_us(10_000, 20_000).begin().await;
+            let program = day.program(1, open_slowly);
             program.ends(Duration::from_secs(500), "the programs do not end").await;
         })
     },
@@ -205,6 +233,105 @@ async fn stat_beside_replacements(machine: Machine) {
             calm(renamer.rename(&second, &name).await);
         };
         tokio::join!(async { calm(user.stat(&name).await) }, replaces);
+        stats::count(stats::OPERATIONS);
+    }
+}
+
+/// The first attempt finds the cached file removed. The second one revalidates its name, finds the
+/// first draft, and looks the name up again. By then that leads to the second draft, which the kernel
+/// knows by its former name.
+async fn use_beside_replacements(machine: Machine) {
+    let ttl = machine.config.limits.attr_ttl;
+    let renaming = Kernel::new(machine.mount().await, ttl, machine.rng("renaming"));
+    let using = Kernel::new(machine.mount().await, ttl, machine.rng("using"));
+    using.shows_calls.store(false, Relaxed);
+    let (mut renamer, mut user) = (renaming.process(), using.process());
+    let mut rng = machine.rng("delays");
+
+    let names = |round| ["file", "first", "second"].map(|it| format!("{it}{round}"));
+    for path in (0..ROUNDS * 4).flat_map(names) {
+        let file = calm(renamer.open(&path, O_CREAT | O_RDWR).await);
+        calm(renamer.close(file).await);
+    }
+    sync_names(&mut renamer).await;
+
+    for round in 0..ROUNDS * 4 {
+        let [name, first, second] = names(round);
+        for path in [&name, &second] {
+            calm(user.stat(path).await);
+        }
+        calm(renamer.rename(&first, &name).await);
+        sync_names(&mut renamer).await;
+
+        let replace_after = Duration::from_millis(rng.below(30));
+        let replaces = async {
+            tokio::time::sleep(replace_after).await;
+            calm(renamer.rename(&second, &name).await);
+            sync_names(&mut renamer).await;
+        };
+        let uses = async {
+            if round.is_multiple_of(2) {
+                let file = calm(user.open(&name, O_RDWR).await);
+                calm(user.close(file).await);
+            } else {
+                calm(user.chmod(&name, 0o600).await);
+            }
+        };
+        tokio::join!(uses, replaces);
+
+        let again = user.rename(&second, &name).await;
+        if again != Err(Errno::ENOENT) {
+            let what = format!("a second rename of {second} gives {again:?}");
+            violation(Oracle::Linearizability, what);
+        }
+        stats::count(stats::OPERATIONS);
+    }
+}
+
+/// The first attempt of each open gets a stand-in. At about the time of the second one, another mount
+/// removes a directory whose parent is locked, so that all paths are in doubt.
+async fn open_slowly(machine: Machine) {
+    const STALL_MS: u64 = 700;
+    let ttl = machine.config.limits.attr_ttl;
+    let removing = Kernel::new(machine.mount().await, ttl, machine.rng("removing"));
+    let using = Kernel::new(machine.mount().await, ttl, machine.rng("using"));
+    using.shows_calls.store(false, Relaxed);
+    using.repeats_after_ms.store(STALL_MS, Relaxed);
+    let (mut remover, mut user) = (removing.process(), using.process());
+    let locker = using.process();
+    let mut rng = machine.rng("delays");
+
+    for round in 0..ROUNDS * 4 {
+        let [files, dirs] = ["files", "dirs"].map(|it| format!("{it}{round}"));
+        let [kept, link] = ["kept", "link"].map(|it| format!("{files}/{it}"));
+        let [removed, other] = ["removed", "other"].map(|it| format!("{dirs}/{it}"));
+        for dir in [&files, &dirs, &removed, &other] {
+            calm(remover.mkdir(dir).await);
+        }
+        let file = calm(remover.open(&link, O_CREAT | O_RDWR).await);
+        calm(remover.close(file).await);
+        calm(remover.link(&link, &kept).await);
+        for path in [&link, &removed, &other] {
+            calm(user.stat(path).await);
+        }
+        calm(remover.rename(&kept, &format!("{kept}.old")).await);
+        calm(remover.rename(&link, &kept).await);
+
+        let [remove_after, lock_after] =
+            [(); 2].map(|()| Duration::from_millis(STALL_MS + rng.below(150)));
+        let removes = async {
+            tokio::time::sleep(remove_after).await;
+            calm(remover.rmdir(&removed).await);
+        };
+        let locks = async {
+            tokio::time::sleep(lock_after).await;
+            calm(locker.rmdir(&other).await);
+        };
+        let opens = async {
+            let file = calm(user.open(&kept, O_RDWR).await);
+            calm(user.close(file).await);
+        };
+        tokio::join!(removes, locks, opens);
         stats::count(stats::OPERATIONS);
     }
 }
