@@ -10,9 +10,9 @@ mod fresh_paths;
 mod turns;
 mod unnumbered;
 
-use super::Frontend;
 use super::promises::Name;
 use super::requests::Request as Kind;
+use super::{Cacheable, Frontend};
 use crate::masters::caller::Caller;
 use crate::{Actor, Attempt, Handle, Way};
 use bytes::Bytes;
@@ -167,6 +167,9 @@ impl Frontend {
                 let is_repeated = call.attempt == Attempt::First && call.handle.is_none();
                 let name = self.view.latest_name(call.ino).filter(|_| is_repeated);
                 self.callers.expect_repeat(thread, call.kind, name);
+                if guard!(REPEATED_WALK_GETS_STAND_IN, is_repeated) && self.is_by_path(call) {
+                    self.callers.walks_on(thread);
+                }
             }
             Errno::ENOENT if call.kind == Kind::Lookup => {
                 self.callers.found_nothing(thread, call.ino, name.map_or(b"", |(_, name)| name));
@@ -176,6 +179,30 @@ impl Frontend {
             _ => self.callers.ended(thread, call.kind),
         }
         answer
+    }
+
+    /// Whether the request certainly comes from a system call that has a path and is no rename.
+    fn is_by_path(&self, call: Call) -> bool {
+        let is_open = || self.files.opens(call.ino).any() || self.view.is_open_directory(call.ino);
+        (call.kind == Kind::Open || (changes_inode(call.kind) && !is_open()))
+            && !self.cache.is_kernel_thread(call.caller.thread)
+    }
+
+    /// Records what the kernel must do next after a repeated call has found this entry.
+    pub(super) fn follow_repeat(
+        &self,
+        call: Call,
+        name: &[u8],
+        repeat: Repeat,
+        entry: &mut Cacheable,
+    ) {
+        if repeat.must_use(&entry.attr, call.caller.user) {
+            // With cached attributes the kernel could deny the call, and the mount would not see it end.
+            entry.ttl = Duration::ZERO;
+            self.callers.may_look_again(call, name);
+        } else if repeat.must_enter(&entry.attr) {
+            self.callers.walks_on(call.caller.thread);
+        }
     }
 
     /// Records an answer after which the kernel may continue to walk a path.
@@ -213,8 +240,7 @@ impl Frontend {
     /// Whether the call changed an inode that has no name left and is not open here. Its path may
     /// lead to another inode by now, so the kernel must repeat the call.
     fn changed_removed_inode(&self, call: Call) -> bool {
-        let changes = matches!(call.kind, Kind::Setattr | Kind::Setxattr | Kind::Removexattr);
-        changes
+        changes_inode(call.kind)
             && call.attempt == Attempt::First
             && self.client.was_in_vain(call.ino)
             && !self.view.is_open_directory(call.ino)
@@ -231,6 +257,10 @@ fn way(kind: Kind) -> Way {
         Kind::Lookup | Kind::Readdir | Kind::Readdirplus | Kind::Fsyncdir => Way::Directory,
         _ => Way::Descriptor,
     }
+}
+
+fn changes_inode(kind: Kind) -> bool {
+    matches!(kind, Kind::Setattr | Kind::Setxattr | Kind::Removexattr)
 }
 
 /// Whether the kernel also sends this kind of request before the one that the system call is for:
@@ -268,6 +298,8 @@ struct Retry {
     searched: Vec<InodeId>,
     /// That name, if the second attempt has just looked it up and must send another request.
     revalidated: Option<Name>,
+    /// The second attempt cannot have ended, so the thread's next lookup belongs to it.
+    is_walking: bool,
     /// If the thread is in a rename, it has got the source since then.
     began: Mono,
     /// When the request got ESTALE, or the end of the latest wait for the masters.
@@ -278,13 +310,14 @@ struct Retry {
     asked: Mono,
 }
 
-/// The lookup by which the kernel repeats a call: the thread's first one, after ESTALE, of the name
-/// that led to the stale inode.
+/// A lookup that is known to belong to a repeated call.
 #[derive(Clone, Copy)]
 pub(super) struct Repeat {
     /// The request that got ESTALE.
     after: Kind,
     began: Mono,
+    /// The lookup is for a directory above the stale name.
+    is_on_the_way: bool,
 }
 
 impl Repeat {
@@ -298,10 +331,16 @@ impl Repeat {
     /// Whether the call cannot end without a request about the file that it has found, once the
     /// file's attributes have expired. An open checks permissions, and the owner's change passes
     /// the kernel's own checks.
-    pub(super) fn must_use(self, file: &Attr, user: u32) -> bool {
-        let changes = matches!(self.after, Kind::Setattr | Kind::Setxattr | Kind::Removexattr);
+    fn must_use(self, file: &Attr, user: u32) -> bool {
+        let changes = changes_inode(self.after);
         let is_owner = user == 0 || user == file.uid;
         file.kind() == FileKind::Regular && (self.after == Kind::Open || (changes && is_owner))
+    }
+
+    /// Whether the walk goes on below the inode that it has found, because no user is denied that.
+    fn must_enter(self, found: &Attr) -> bool {
+        let is_searchable = found.mode & 0o111 == 0o111 && found.has_acl != Some(true);
+        self.is_on_the_way && found.kind() == FileKind::Directory && is_searchable
     }
 }
 
@@ -313,6 +352,24 @@ struct Absent {
 }
 
 impl Retry {
+    /// Whether this is the first lookup of the stale name in this directory.
+    ///
+    /// The name counts in any directory, because its own may have been replaced. But only there does
+    /// it end the search: a directory further up in the path may have the same name.
+    fn take_stale_name(&mut self, dir: InodeId, name: &[u8]) -> bool {
+        let Some((own_dir, stale)) = &self.stale_name else { return false };
+        if stale != name || self.searched.contains(&dir) {
+            return false;
+        }
+
+        if guard!(PARENT_OF_SAME_NAME_ENDS_REPEAT, *own_dir != dir) {
+            self.searched.push(dir);
+        } else {
+            self.stale_name = None;
+        }
+        true
+    }
+
     fn is_recent(&self) -> bool {
         let longest = if precedes_call(self.kind) { SECOND_ATTEMPT_MAX } else { KNOWN_CALL_MAX };
         now().since(self.since) < longest
@@ -365,37 +422,30 @@ impl Callers {
         }
     }
 
-    /// Whether this lookup repeats a call. Only one lookup in each directory does, except after
-    /// [`Callers::may_look_again`].
-    ///
-    /// The name counts in any directory, because its own may have been replaced. But only there does
-    /// it end the search: a directory further up in the path may have the same name.
+    /// Whether this lookup repeats a call.
     pub(super) fn take_repeat(&self, call: Call, name: &[u8]) -> Option<Repeat> {
         let mut retries = (call.attempt == Attempt::Second).then(|| self.retries.lock())?;
         let retry = retries.get_mut(&call.caller.thread)?;
-        let repeat = Repeat { after: retry.kind, began: retry.began };
+        let is_walking = std::mem::take(&mut retry.is_walking);
         let is_again = retry.revalidated.take().is_some_and(|it| it.0 == call.ino && it.1 == name);
-        if guard!(SECOND_LOOKUP_GETS_STAND_IN, is_again) {
-            return Some(repeat);
-        }
+        let is_stale_name = retry.take_stale_name(call.ino, name);
 
-        let (dir, _) = retry.stale_name.as_ref().filter(|(_, stale)| stale == name)?;
-        if retry.searched.contains(&call.ino) {
-            return None;
-        }
+        let is_on_the_way = is_walking && !is_stale_name;
+        (is_walking || is_stale_name || guard!(SECOND_LOOKUP_GETS_STAND_IN, is_again))
+            .then_some(Repeat { after: retry.kind, began: retry.began, is_on_the_way })
+    }
 
-        if guard!(PARENT_OF_SAME_NAME_ENDS_REPEAT, *dir != call.ino) {
-            retry.searched.push(call.ino);
-        } else {
-            retry.stale_name = None;
+    /// Records that the thread's repeated call cannot end before its next lookup.
+    fn walks_on(&self, thread: u32) {
+        if let Some(retry) = self.retries.lock().get_mut(&thread) {
+            retry.is_walking = true;
         }
-        Some(repeat)
     }
 
     /// Records that the repeated call goes on after this lookup. If the lookup has revalidated a
     /// cached name, the kernel looks the name up once more. So if the thread's next request is that
     /// lookup, it cannot be the target of a new rename.
-    pub(super) fn may_look_again(&self, call: Call, name: &[u8]) {
+    fn may_look_again(&self, call: Call, name: &[u8]) {
         if let Some(retry) = self.retries.lock().get_mut(&call.caller.thread) {
             retry.revalidated = Some((call.ino, Bytes::copy_from_slice(name)));
         }
@@ -476,6 +526,7 @@ impl Callers {
             stale_name,
             searched: Vec::new(),
             revalidated: None,
+            is_walking: false,
             began: now,
             since: now,
             absent: None,

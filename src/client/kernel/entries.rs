@@ -95,11 +95,8 @@ impl Frontend {
         }
         self.files.make_way(found.as_mut().ok()).await;
         let mut entry = self.entry(call, (parent, name), found)?;
-
-        if repeat.is_some_and(|repeat| repeat.must_use(&entry.attr, call.caller.user)) {
-            // With cached attributes the kernel could deny the call, and the mount would not see it end.
-            entry.ttl = Duration::ZERO;
-            self.callers.may_look_again(call, name);
+        if let Some(repeat) = repeat {
+            self.follow_repeat(call, name, repeat, &mut entry);
         }
         Ok(entry)
     }

@@ -81,6 +81,20 @@ pub const SLOW_REPEAT: Scenario = Scenario {
     ..SCENARIO
 };
 
+pub const DIRECTORY: Scenario = Scenario {
+    name: "replaced_directory_unseen",
+    about: "such a mount repeats an open or chmod through a directory that it knows by a former name",
+    seeds: 2,
+    run: |seed| {
+        Box::pin(async move {
+            let day = CalmDay::new(seed).shares(false).latency_us(2_000, 5_000).begin().await;
+            let program = day.program(1, use_below_replaced_directories);
+            program.ends(Duration::from_secs(500), "the programs do not end").await;
+        })
+    },
+    ..SCENARIO
+};
+
 const ROUNDS: u32 = 24;
 
 async fn run(seed: u64) {
@@ -333,5 +347,55 @@ async fn open_slowly(machine: Machine) {
         };
         tokio::join!(removes, locks, opens);
         stats::count(stats::OPERATIONS);
+    }
+}
+
+/// The first attempt finds the cached file removed. The second one passes a directory whose former
+/// name cannot be expired, because other programs keep its parent busy.
+async fn use_below_replaced_directories(machine: Machine) {
+    let ttl = machine.config.limits.attr_ttl;
+    let renaming = Kernel::new(machine.mount().await, ttl, machine.rng("renaming"));
+    let using = Kernel::new(machine.mount().await, ttl, machine.rng("using"));
+    using.shows_calls.store(false, Relaxed);
+    let (mut renamer, mut user) = (renaming.process(), using.process());
+
+    let dirs = |round| ["current", "next"].map(|it| format!("{it}{round}"));
+    for dir in (0..ROUNDS).flat_map(dirs) {
+        calm(renamer.mkdir(&dir).await);
+        let file = calm(renamer.open(&format!("{dir}/file"), O_CREAT | O_RDWR).await);
+        calm(renamer.close(file).await);
+    }
+    sync_names(&mut renamer).await;
+
+    let rounds = async {
+        for round in 0..ROUNDS {
+            let [current, next] = dirs(round);
+            let path = format!("{current}/file");
+            calm(user.stat(&path).await);
+            calm(user.stat(&next).await);
+            calm(renamer.unlink(&path).await);
+            calm(renamer.rename(&next, &current).await);
+            sync_names(&mut renamer).await;
+
+            if round.is_multiple_of(2) {
+                let file = calm(user.open(&path, O_RDWR).await);
+                calm(user.close(file).await);
+            } else {
+                calm(user.chmod(&path, 0o600).await);
+            }
+
+            let again = user.rename(&next, &current).await;
+            if again != Err(Errno::ENOENT) {
+                let what = format!("a second rename of {next} gives {again:?}");
+                violation(Oracle::Linearizability, what);
+            }
+            stats::count(stats::OPERATIONS);
+        }
+    };
+    tokio::select! {
+        biased;
+        () = rounds => {}
+        () = keep_busy(&using, "one") => {}
+        () = keep_busy(&using, "other") => {}
     }
 }
