@@ -153,6 +153,24 @@ async fn sync_names(process: &mut Process) {
     calm(process.close(dir).await);
 }
 
+/// O7: opens the file in even rounds, and changes its mode in odd ones.
+async fn open_or_chmod(user: &mut Process, path: &str, round: u32) {
+    if round.is_multiple_of(2) {
+        let file = calm(user.open(path, O_RDWR).await);
+        calm(user.close(file).await);
+    } else {
+        calm(user.chmod(path, 0o600).await);
+    }
+}
+
+/// O1: a rename that another mount has done cannot succeed again.
+async fn check_rename_is_refused(user: &mut Process, from: &str, to: &str) {
+    let again = user.rename(from, to).await;
+    if again != Err(Errno::ENOENT) {
+        violation(Oracle::Linearizability, format!("a second rename of {from} gives {again:?}"));
+    }
+}
+
 async fn replace_and_use(renamer: &mut Process, user: &mut Process, round: u32) {
     let [name, draft] = paths(round);
     for path in [&name, &draft] {
@@ -170,10 +188,7 @@ async fn replace_and_use(renamer: &mut Process, user: &mut Process, round: u32) 
         _ => _ = calm(user.stat(&name).await),
     }
 
-    let again = user.rename(&draft, &name).await;
-    if again != Err(Errno::ENOENT) {
-        violation(Oracle::Linearizability, format!("a second rename of {draft} gives {again:?}"));
-    }
+    check_rename_is_refused(user, &draft, &name).await;
 }
 
 /// The first attempt of each open may get a stand-in. The second one must succeed, although the mount
@@ -283,21 +298,10 @@ async fn use_beside_replacements(machine: Machine) {
             calm(renamer.rename(&second, &name).await);
             sync_names(&mut renamer).await;
         };
-        let uses = async {
-            if round.is_multiple_of(2) {
-                let file = calm(user.open(&name, O_RDWR).await);
-                calm(user.close(file).await);
-            } else {
-                calm(user.chmod(&name, 0o600).await);
-            }
-        };
+        let uses = open_or_chmod(&mut user, &name, round);
         tokio::join!(uses, replaces);
 
-        let again = user.rename(&second, &name).await;
-        if again != Err(Errno::ENOENT) {
-            let what = format!("a second rename of {second} gives {again:?}");
-            violation(Oracle::Linearizability, what);
-        }
+        check_rename_is_refused(&mut user, &second, &name).await;
         stats::count(stats::OPERATIONS);
     }
 }
@@ -377,18 +381,9 @@ async fn use_below_replaced_directories(machine: Machine) {
             calm(renamer.rename(&next, &current).await);
             sync_names(&mut renamer).await;
 
-            if round.is_multiple_of(2) {
-                let file = calm(user.open(&path, O_RDWR).await);
-                calm(user.close(file).await);
-            } else {
-                calm(user.chmod(&path, 0o600).await);
-            }
+            open_or_chmod(&mut user, &path, round).await;
 
-            let again = user.rename(&next, &current).await;
-            if again != Err(Errno::ENOENT) {
-                let what = format!("a second rename of {next} gives {again:?}");
-                violation(Oracle::Linearizability, what);
-            }
+            check_rename_is_refused(&mut user, &next, &current).await;
             stats::count(stats::OPERATIONS);
         }
     };
