@@ -21,10 +21,6 @@ const WANTED: [InitFlags; 8] = [
     InitFlags::FUSE_CACHE_SYMLINKS,
 ];
 
-/// With this the kernel passes sync(2) and syncfs(2) on. It offers this only to a process with
-/// CAP_SYS_ADMIN outside any user namespace.
-const SYNCFS: InitFlags = InitFlags::FUSE_HAS_SYNCFS;
-
 /// With these the kernel asks the mount for each lock. Without them it keeps the locks by itself,
 /// and they hold only between programs of this mount.
 const LOCKS: [InitFlags; 2] = [InitFlags::FUSE_POSIX_LOCKS, InitFlags::FUSE_FLOCK_LOCKS];
@@ -74,7 +70,9 @@ pub(crate) fn negotiate(config: &mut KernelConfig, chosen: Chosen) -> Granted {
             }
         }
     }
-    let _ = config.add_capabilities(SYNCFS);
+    // With this the kernel passes sync(2) and syncfs(2) on. It offers this only to a process with
+    // CAP_SYS_ADMIN outside any user namespace.
+    let _ = config.add_capabilities(InitFlags::FUSE_HAS_SYNCFS);
     let _ = config.set_max_write(MAX_WRITE);
     let _ = config.set_max_background(MAX_BACKGROUND);
     // The kernel only announces these.

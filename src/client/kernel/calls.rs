@@ -163,14 +163,7 @@ impl Frontend {
         self.client.log_error(answer, call.kind.name(), file);
         match answer {
             Errno::ESTALE if thread == 0 => self.callers.unnumbered.expect_repeat(call.ino),
-            Errno::ESTALE => {
-                let is_repeated = call.attempt == Attempt::First && call.handle.is_none();
-                let name = self.view.latest_name(call.ino).filter(|_| is_repeated);
-                self.callers.expect_repeat(thread, call.kind, name);
-                if guard!(REPEATED_WALK_GETS_STAND_IN, is_repeated) && self.is_by_path(call) {
-                    self.callers.walks_on(thread);
-                }
-            }
+            Errno::ESTALE => self.expect_repeat(call),
             Errno::ENOENT if call.kind == Kind::Lookup => {
                 self.callers.found_nothing(thread, call.ino, name.map_or(b"", |(_, name)| name));
             }
@@ -181,11 +174,31 @@ impl Frontend {
         answer
     }
 
-    /// Whether the request certainly comes from a system call that has a path and is no rename.
+    /// The request gets ESTALE. Records the names that the kernel will look up if it repeats the call.
+    fn expect_repeat(&self, call: Call) {
+        let thread = call.caller.thread;
+        let is_repeated = call.attempt == Attempt::First && call.handle.is_none();
+        let name = self.view.latest_name(call.ino).filter(|_| is_repeated);
+        let has_path = is_repeated && self.is_by_path(call) && !self.cache.is_kernel_thread(thread);
+        if !guard!(REPEATED_WALK_GETS_STAND_IN, has_path) {
+            return self.callers.expect_repeat(thread, call.kind, name);
+        }
+
+        let name = name.or_else(|| self.view.withdrawn_name(call.ino));
+        let way_up = std::iter::successors(name.clone(), |(dir, _)| self.view.name_of(*dir));
+        let directories = way_up.skip(1).take(DEPTH_MAX).map(|(_, name)| name).collect();
+        self.callers.expect_repeat(thread, call.kind, name);
+        self.callers.expect_walk(thread, directories);
+    }
+
+    /// Whether the request comes from an open or a change that has a path.
     fn is_by_path(&self, call: Call) -> bool {
-        let is_open = || self.files.opens(call.ino).any() || self.view.is_open_directory(call.ino);
-        (call.kind == Kind::Open || (changes_inode(call.kind) && !is_open()))
-            && !self.cache.is_kernel_thread(call.caller.thread)
+        call.kind == Kind::Open || (changes_inode(call.kind) && !self.is_open(call.ino))
+    }
+
+    /// Whether a program has a descriptor of this file or directory.
+    pub(super) fn is_open(&self, ino: InodeId) -> bool {
+        self.files.opens(ino).any() || self.view.is_open_directory(ino)
     }
 
     /// Records what the kernel must do next after a repeated call has found this entry.
@@ -298,7 +311,9 @@ struct Retry {
     searched: Vec<InodeId>,
     /// That name, if the second attempt has just looked it up and must send another request.
     revalidated: Option<Name>,
-    /// The second attempt cannot have ended, so the thread's next lookup belongs to it.
+    /// The names of the directories above the stale name.
+    directories: Vec<Bytes>,
+    /// The second attempt goes on with a lookup, so one of those directories belongs to it.
     is_walking: bool,
     /// If the thread is in a rename, it has got the source since then.
     began: Mono,
@@ -328,8 +343,8 @@ impl Repeat {
         (self.after == Kind::Rename || checks_directory) && given >= self.began
     }
 
-    /// Whether the call cannot end without a request about the file that it has found, once the
-    /// file's attributes have expired. An open checks permissions, and the owner's change passes
+    /// Whether the kernel sends a request about the file that the call has found, once the file's
+    /// attributes have expired. An open checks permissions, and the owner's change passes
     /// the kernel's own checks.
     fn must_use(self, file: &Attr, user: u32) -> bool {
         let changes = changes_inode(self.after);
@@ -430,12 +445,23 @@ impl Callers {
         let is_again = retry.revalidated.take().is_some_and(|it| it.0 == call.ino && it.1 == name);
         let is_stale_name = retry.take_stale_name(call.ino, name);
 
-        let is_on_the_way = is_walking && !is_stale_name;
-        (is_walking || is_stale_name || guard!(SECOND_LOOKUP_GETS_STAND_IN, is_again))
+        // Any other name may be the path's last one, at which the call can end without a request.
+        let may_be_last = !retry.directories.iter().any(|directory| directory == name);
+        let is_on_the_way =
+            is_walking && !is_stale_name && !guard!(ENDED_WALK_TRUSTS_RENAME, may_be_last);
+        (is_on_the_way || is_stale_name || guard!(SECOND_LOOKUP_GETS_STAND_IN, is_again))
             .then_some(Repeat { after: retry.kind, began: retry.began, is_on_the_way })
     }
 
-    /// Records that the thread's repeated call cannot end before its next lookup.
+    /// Records that the thread's repeated call begins a walk through directories with these names.
+    fn expect_walk(&self, thread: u32, directories: Vec<Bytes>) {
+        if let Some(retry) = self.retries.lock().get_mut(&thread) {
+            retry.directories = directories;
+            retry.is_walking = true;
+        }
+    }
+
+    /// Records that the thread's repeated call goes on with another lookup.
     fn walks_on(&self, thread: u32) {
         if let Some(retry) = self.retries.lock().get_mut(&thread) {
             retry.is_walking = true;
@@ -526,6 +552,7 @@ impl Callers {
             stale_name,
             searched: Vec::new(),
             revalidated: None,
+            directories: Vec::new(),
             is_walking: false,
             began: now,
             since: now,

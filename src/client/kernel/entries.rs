@@ -392,10 +392,8 @@ impl Frontend {
     /// dropped yet, so that the kernel looks the path up again. A change of an open inode may come
     /// from a descriptor, and is not repeated.
     pub(super) fn check_path(&self, call: Call) -> Result<(), Errno> {
-        let by_path = || {
-            matches!(call.kind, Request::Open | Request::Opendir)
-                || !(self.files.opens(call.ino).any() || self.view.is_open_directory(call.ino))
-        };
+        let by_path =
+            || matches!(call.kind, Request::Open | Request::Opendir) || !self.is_open(call.ino);
         let is_doubtful = guard!(DROPPED_NAME_STILL_USED, self.revoker.is_doubtful(call.ino));
         // The kernel has repeated the call already, and would pass a second ESTALE to the program.
         let is_fresh = guard!(FRESH_NAME_STAYS_DOUBTFUL, call.has_fresh_name);

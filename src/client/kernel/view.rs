@@ -36,6 +36,8 @@ struct Known {
     name: Option<Box<Name>>,
     /// The names by which a system call may have reached the inode.
     given: Vec<GivenName>,
+    /// The name that has left `given` last. A call that is under way may still have used it.
+    withdrawn: Option<Box<Name>>,
     content: Content,
 }
 
@@ -290,6 +292,11 @@ impl KernelView {
         Some(self.shard(ino).records.get(&ino)?.given.last()?.name.clone())
     }
 
+    /// The name that the kernel has lost last of this inode.
+    pub fn withdrawn_name(&self, ino: InodeId) -> Option<Name> {
+        self.shard(ino).records.get(&ino)?.withdrawn.as_deref().cloned()
+    }
+
     /// Records that the kernel is told to expire a name. Returns false if it was told before.
     pub fn begin_expiry(&self, ino: InodeId, name: &Name) -> bool {
         let mut shard = self.shard(ino);
@@ -300,8 +307,10 @@ impl KernelView {
 
     /// The kernel has expired the name, so no call uses it without a new lookup.
     pub fn end_expiry(&self, ino: InodeId, name: &Name) {
-        if let Some(known) = self.shard(ino).records.get_mut(&ino) {
-            known.given.retain(|it| it.name != *name || !it.is_expiring);
+        if let Some(known) = self.shard(ino).records.get_mut(&ino)
+            && let Some(at) = known.given.iter().position(|it| it.name == *name && it.is_expiring)
+        {
+            known.withdrawn = Some(Box::new(known.given.remove(at).name));
         }
     }
 
@@ -309,15 +318,16 @@ impl KernelView {
     /// kernel has not got that name for this inode.
     pub fn moves(&self, ino: InodeId, old: (InodeId, &[u8]), new: Option<&Name>) -> bool {
         let mut shard = self.shard(ino);
-        let Some(Known { given, .. }) = shard.records.get_mut(&ino) else { return false };
-        let Some(at) = given.iter().position(|it| it.is(old)) else { return false };
-        let moved = given.remove(at);
-        given.extend(new.map(|new| GivenName {
-            name: new.clone(),
-            at: now(),
-            is_expiring: false,
-            ..moved
-        }));
+        let Some(known) = shard.records.get_mut(&ino) else { return false };
+        let Some(at) = known.given.iter().position(|it| it.is(old)) else { return false };
+
+        let moved = known.given.remove(at);
+        match new.cloned() {
+            Some(name) => {
+                known.given.push(GivenName { name, at: now(), is_expiring: false, ..moved })
+            }
+            None => known.withdrawn = Some(Box::new(moved.name)),
+        }
         true
     }
 

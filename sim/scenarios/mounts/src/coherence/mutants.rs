@@ -262,6 +262,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a repeated open fails if the file is replaced again after the kernel has revalidated its name";
     SLOW_WALK_IS_NOT_FRESH in [slow_repeat_unseen 8]:
         "a repeated open fails if it has waited for a lock, and another directory is being replaced";
+    ENDED_WALK_TRUSTS_RENAME in [ended_repeat_unseen 2]:
+        "the target of a rename counts as a part of the repeated call that has ended before it";
     REPEATED_WALK_GETS_STAND_IN in [replaced_directory_unseen 2]:
         "a repeated open fails if a directory in its path was renamed, and its parent is busy";
     KERNEL_KEEPS_STAND_IN in [replaced_twice_unseen 4]:

@@ -95,6 +95,20 @@ pub const DIRECTORY: Scenario = Scenario {
     ..SCENARIO
 };
 
+pub const ENDED_REPEAT: Scenario = Scenario {
+    name: "ended_repeat_unseen",
+    about: "such a mount repeats an open that ends at a directory, and then another mount's rename",
+    seeds: 2,
+    run: |seed| {
+        Box::pin(async move {
+            let day = CalmDay::new(seed).shares(false).latency_us(2_000, 5_000).begin().await;
+            let program = day.program(1, rename_after_failed_opens);
+            program.ends(Duration::from_secs(500), "the programs do not end").await;
+        })
+    },
+    ..SCENARIO
+};
+
 const ROUNDS: u32 = 24;
 
 async fn run(seed: u64) {
@@ -363,7 +377,12 @@ async fn use_below_replaced_directories(machine: Machine) {
     using.shows_calls.store(false, Relaxed);
     let (mut renamer, mut user) = (renaming.process(), using.process());
 
-    let dirs = |round| ["current", "next"].map(|it| format!("{it}{round}"));
+    calm(renamer.mkdir("top").await);
+    calm(renamer.chmod("top", 0o755).await);
+    let dirs = |round| {
+        let parent = if round % 4 < 2 { "" } else { "top/" };
+        ["current", "next"].map(|it| format!("{parent}{it}{round}"))
+    };
     for dir in (0..ROUNDS).flat_map(dirs) {
         calm(renamer.mkdir(&dir).await);
         let file = calm(renamer.open(&format!("{dir}/file"), O_CREAT | O_RDWR).await);
@@ -392,5 +411,48 @@ async fn use_below_replaced_directories(machine: Machine) {
         () = rounds => {}
         () = keep_busy(&using, "one") => {}
         () = keep_busy(&using, "other") => {}
+        () = keep_busy(&using, "top/one") => {}
+        () = keep_busy(&using, "top/other") => {}
+    }
+}
+
+/// A directory replaces a file, which the kernel has last got under another name. So the kernel ends
+/// the second attempt of an open by itself, and the next request is for the target of a rename.
+async fn rename_after_failed_opens(machine: Machine) {
+    let ttl = machine.config.limits.attr_ttl;
+    let renaming = Kernel::new(machine.mount().await, ttl, machine.rng("renaming"));
+    let using = Kernel::new(machine.mount().await, ttl, machine.rng("using"));
+    using.shows_calls.store(false, Relaxed);
+    let (mut renamer, mut user) = (renaming.process(), using.process());
+
+    let names = |round| ["file", "link", "job", "claimed"].map(|it| format!("{it}{round}"));
+    for [file, link, job, _] in (0..ROUNDS).map(names) {
+        for path in [&file, &job] {
+            let file = calm(renamer.open(path, O_CREAT | O_RDWR).await);
+            calm(renamer.close(file).await);
+        }
+        calm(renamer.link(&file, &link).await);
+    }
+    sync_names(&mut renamer).await;
+
+    for [file, link, job, claimed] in (0..ROUNDS).map(names) {
+        for path in [&file, &link, &job] {
+            calm(user.stat(path).await);
+        }
+        calm(renamer.unlink(&file).await);
+        calm(renamer.unlink(&link).await);
+        calm(renamer.mkdir(&file).await);
+        calm(renamer.chmod(&file, 0o755).await);
+        sync_names(&mut renamer).await;
+
+        let opened = user.open(&file, O_RDWR).await.map(drop);
+        if opened != Err(Errno::EISDIR) {
+            violation(Oracle::Linearizability, format!("the open of a directory gives {opened:?}"));
+        }
+
+        calm(renamer.rename(&job, &claimed).await);
+        sync_names(&mut renamer).await;
+        check_rename_is_refused(&mut user, &job, &claimed).await;
+        stats::count(stats::OPERATIONS);
     }
 }
