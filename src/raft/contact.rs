@@ -1,7 +1,7 @@
 //! When this master last heard a leader, and what the others have answered while it leads. Its
 //! lease (invariant L1) and its elections (invariant L2) follow from that.
 
-use super::types::{Members, Vote};
+use super::types::{LogId, Members, Vote};
 use mooseng_core::guard;
 use mooseng_core::seam::{self, Mono, Mutex};
 use std::collections::BTreeMap;
@@ -21,13 +21,14 @@ struct Follower {
     confirmed: Option<Mono>,
     /// Until when it certainly votes for no other master.
     loyal_until: Option<Mono>,
+    /// The last entry that it has confirmed to have.
+    matched: Option<LogId>,
     /// Usual time of an empty append.
     round_trip: Option<Duration>,
     /// The last append has failed.
     fails: bool,
 }
 
-#[derive(Default)]
 struct State {
     /// The highest vote that this master has sent, received or given. `followers` belongs to it.
     vote: Vote,
@@ -89,7 +90,16 @@ impl Contact {
     /// For a master that starts in this term. Its last process may have made a promise.
     pub fn new(term: u64) -> Contact {
         let heard = guard!(ELECTION_RIGHT_AFTER_RESTART, term > 0).then(seam::now);
-        let state = State { caller: (0, seam::now()), heard, ..State::default() };
+        let state = State {
+            vote: Vote::new(0, 0),
+            followers: BTreeMap::new(),
+            renounced: 0,
+            heard,
+            caller: (0, seam::now()),
+            announced: 0,
+            open_ballots: 0,
+            promised_until: Mono::default(),
+        };
         Contact {
             state: Mutex::new(state),
             changed: Notify::new(),
@@ -194,6 +204,21 @@ impl Contact {
         }
         drop(state);
         self.changed.notify_waiters();
+    }
+
+    /// `node` has confirmed to the leader of `vote` that it has the log up to `last`.
+    pub fn note_matched(&self, vote: Vote, node: u64, last: Option<LogId>) {
+        let mut state = self.state.lock();
+        if state.note_vote(vote) {
+            let follower = state.followers.entry(node).or_default();
+            follower.matched = follower.matched.max(last);
+        }
+    }
+
+    /// The last entry that `node` has confirmed to the leader of `vote`.
+    pub fn matched(&self, vote: Vote, node: u64) -> Option<LogId> {
+        let state = self.state.lock();
+        state.followers.get(&node).filter(|_| state.vote == vote)?.matched
     }
 
     /// Notes whether an append to `node` has failed. Returns whether that is news.

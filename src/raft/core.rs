@@ -15,15 +15,15 @@ use super::purge;
 use super::reads::Reader;
 use super::receive::Receiving;
 use super::space::{Space, SpaceNeeds, SpaceState};
-use super::types::Types;
+use super::types::{Members, Raft};
 use mooseng_core::ids::{LogIndex, NodeId, Term, Uuid};
 use mooseng_core::limits::Limits;
 use mooseng_core::seam::Disk;
 use mooseng_core::{fault, guard, mark, pb};
 use mooseng_tables::TableError;
 use mooseng_wire::Pool;
-use openraft::error::Fatal;
-use openraft::{Raft, ServerState};
+use openraft::ServerState;
+use openraft::rt::WatchReceiver;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub struct Core {
     pub(super) incarnation: Uuid,
     pub(super) limits: Arc<Limits>,
     pub(super) disk: Arc<dyn Disk>,
-    pub(super) raft: Raft<Types>,
+    pub(super) raft: Raft,
     pub(super) shared: Arc<Shared>,
     pub(super) log: Log,
     /// Connections to the other masters.
@@ -65,8 +65,6 @@ pub struct Core {
     pub(super) proposals: mpsc::Sender<Waiting>,
     pub(super) reads: mpsc::Sender<Reader>,
     pub(super) fatal: FatalHook,
-    /// Term of the saved vote and last entry of the log, as this process found them at its start.
-    pub(super) at_start: (Term, LogIndex),
     /// State of the disk's free space.
     pub(super) space: Arc<SpaceState>,
     pub(super) copies: Copies,
@@ -81,7 +79,7 @@ impl Core {
     /// The leader that this node knows, and its address.
     pub fn leader(&self) -> Option<(NodeId, String)> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader?;
         let master = metrics.membership_config.membership().get_node(&leader)?;
         Some((NodeId(leader), self.pool.trust().routes().master(leader, &master.address)))
@@ -96,7 +94,7 @@ impl Core {
 
     /// Whether this node leads, as far as it knows.
     pub fn is_leader(&self) -> bool {
-        self.raft.metrics().borrow().state == ServerState::Leader
+        self.raft.metrics().borrow_watched().state == ServerState::Leader
     }
 
     /// Whether this master's tables are corrupt, so that it must answer nothing from them (invariant
@@ -123,7 +121,7 @@ impl Core {
     }
 
     pub fn term(&self) -> Term {
-        Term(self.raft.metrics().borrow().current_term)
+        Term(self.raft.metrics().borrow_watched().current_term)
     }
 
     /// The last entry applied; 0 before the first.
@@ -131,13 +129,18 @@ impl Core {
         LogIndex(self.shared.lock().last.map_or(0, |id| id.index + 1))
     }
 
+    /// The latest membership in the log, which applies even before it is committed.
+    pub(super) fn membership(&self) -> Arc<Members> {
+        self.raft.metrics().borrow_watched().membership_config.clone()
+    }
+
     /// Number of voters in the current membership.
     pub(super) fn voters(&self) -> usize {
-        self.raft.metrics().borrow().membership_config.membership().voter_ids().count()
+        self.membership().voter_ids().count()
     }
 
     pub(super) fn voter_ids(&self) -> Vec<u64> {
-        self.raft.metrics().borrow().membership_config.membership().voter_ids().collect()
+        self.membership().voter_ids().collect()
     }
 
     /// Ids of the voters other than this node.
@@ -148,7 +151,7 @@ impl Core {
     /// Whether a change of the membership is under way. Until it ends, a commit needs a majority of
     /// the old voters and one of the new voters.
     pub fn is_between_memberships(&self) -> bool {
-        let config = self.raft.metrics().borrow().membership_config.clone();
+        let config = self.membership();
         config.membership().get_joint_config().len() > 1
     }
 
@@ -156,13 +159,13 @@ impl Core {
     /// the membership an entry needs a majority of the old voters and one of the new voters, so
     /// this is the larger of the two.
     pub fn quorum(&self) -> usize {
-        let config = self.raft.metrics().borrow().membership_config.clone();
+        let config = self.membership();
         let majorities = config.membership().get_joint_config().iter().map(|set| set.len() / 2 + 1);
         majorities.max().unwrap_or(1)
     }
 
     pub fn members(&self) -> Vec<Member> {
-        let config = self.raft.metrics().borrow().membership_config.clone();
+        let config = self.membership();
         let membership = config.membership();
         let voters: Vec<u64> = membership.voter_ids().collect();
         let member = |(id, master): (&u64, &super::types::Master)| Member {
@@ -177,7 +180,7 @@ impl Core {
 
     /// The log index from which the current membership applies.
     pub fn members_since(&self) -> LogIndex {
-        let config = self.raft.metrics().borrow().membership_config.clone();
+        let config = self.membership();
         LogIndex(config.log_id().map_or(0, |id| id.index + 1))
     }
 
@@ -205,17 +208,6 @@ impl Core {
         }
     }
 
-    /// Whether this node may still have to apply entries that were committed before its restart.
-    /// The clients may have their answers already, so reads must include these entries.
-    ///
-    /// A leader of a new term has applied all of them when it applies the first entry of its own
-    /// term. But openraft lets an only master continue in its old term without such an entry. Then
-    /// the whole log that the node had at its start must be applied.
-    pub(super) fn is_replaying(&self) -> bool {
-        let (term, last) = self.at_start;
-        self.term() == term && self.applied() < last
-    }
-
     /// Whether a second entry in flight pays: there are other voters, and a majority is near.
     /// openraft sends one append at a time, so with a far majority the second entry only makes
     /// proposals wait for one more round trip. On a slow disk it makes them wait for one more sync.
@@ -225,7 +217,7 @@ impl Core {
                 !guard!(TWO_IN_FLIGHT_TO_FAR_MAJORITY, time > self.limits.heartbeat / 10)
             })
         };
-        let members = self.raft.metrics().borrow().membership_config.clone();
+        let members = self.membership();
         let is_quick = self.log.pace.usual() <= SLOW_SYNC;
         self.voters() > 1 && is_quick && super::contact::is_majority(&members, is_near)
     }
@@ -277,8 +269,7 @@ pub async fn watch(core: Arc<Core>) {
     let mut metrics = core.raft.metrics();
     let why = loop {
         let changed = metrics.changed().await;
-        match &metrics.borrow().running_state {
-            Err(Fatal::Stopped) => return,
+        match &metrics.borrow_watched().running_state {
             Err(error) => break error.to_string(),
             Ok(()) if changed.is_err() => break "openraft panicked".to_owned(),
             Ok(()) => {}

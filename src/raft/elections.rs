@@ -8,11 +8,14 @@
 use super::contact::is_majority;
 use super::core::Core;
 use super::pace::{HUNG_SYNC, is_much_slower};
-use super::types::{LogId, Master, Members, Vote, id_from_wal, id_to_pb, vote_to_pb};
+use super::types::{LogId, Master, Members, Types, Vote, id_from_wal, id_to_pb, vote_to_pb};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::limits::Limits;
 use mooseng_core::{guard, mark, pb, seam};
 use mooseng_wire::{CallError, RefusalCode, calls};
+use openraft::errors::{Fatal, RaftError};
+use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::rt::WatchReceiver;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -57,11 +60,12 @@ async fn watch_leader(core: Arc<Core>) {
     let contact = &core.peers.contact;
     let mut waits = patience(limits);
     loop {
-        let members = core.raft.metrics().borrow().membership_config.clone();
+        let members = core.membership();
         let is_alone = members.voter_ids().eq([core.node.0]);
         let pause = if let Some((vote, members)) = core.leadership() {
+            resign_if_removed(&core, vote, &members).await;
             beat(&core, vote, &members)
-        } else if !members.voter_ids().any(|id| id == core.node.0) || core.is_quarantined() {
+        } else if !may_stand(&core) || core.is_quarantined() {
             limits.heartbeat
         } else if core.log.vote_being_saved().is_some() {
             contact.hear();
@@ -87,6 +91,24 @@ async fn watch_leader(core: Arc<Core>) {
         if guard!(CHOSEN_MASTER_STANDS_ONCE, is_chosen) {
             stand_again(&core, &members).await;
         }
+    }
+}
+
+/// Whether this master votes, or did until a change that it does not know to be committed. A leader
+/// that has removed itself and then restarts may be the only master whose log can win an election.
+fn may_stand(core: &Core) -> bool {
+    let metrics = core.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let votes_in = |members: &Members| members.voter_ids().any(|id| id == core.node.0);
+    votes_in(&metrics.membership_config)
+        || guard!(LEAVING_LEADER_NEVER_STANDS, votes_in(&metrics.committed_membership_config))
+}
+
+/// A leader that has removed itself leads on until that is committed. openraft checks this.
+async fn resign_if_removed(core: &Core, vote: Vote, members: &Members) {
+    if members.get_node(&core.node.0).is_none() {
+        // An error means that openraft's core has ended, which `core::watch` reports.
+        let _ = core.raft.trigger().refresh_server_state(Some(vote), *members.log_id()).await;
     }
 }
 
@@ -139,7 +161,7 @@ async fn campaign(core: &Core) {
                 break;
             }
 
-            let members = core.raft.metrics().borrow().membership_config.clone();
+            let members = core.membership();
             for (id, master) in members.nodes().filter(|(id, _)| **id != core.node.0) {
                 let (id, master) = (*id, master.clone());
                 calls.push(async move {
@@ -152,14 +174,13 @@ async fn campaign(core: &Core) {
 
 /// The only voter needs no other vote. It stands unless it is still writing its own.
 async fn stand_alone(core: &Core) {
-    if core.raft.metrics().borrow().state == openraft::ServerState::Follower {
+    if core.raft.metrics().borrow_watched().state == openraft::ServerState::Follower {
         core.stand().await;
     }
 }
 
-/// Sends a heartbeat to each member that openraft's own do not reach: it sends none during a long
-/// append or a snapshot, nor for a while after an error. Returns the time until the next one is
-/// due.
+/// Sends a heartbeat to each member that openraft's own do not reach: it sends none while it waits
+/// for the disk. Returns the time until the next one is due.
 fn beat(core: &Core, vote: Vote, members: &Members) -> Duration {
     let every = core.limits.heartbeat * 11 / 10;
     let others = members.nodes().filter(|(id, _)| **id != core.node.0);
@@ -224,34 +245,56 @@ async fn call(
     Ok(call.await.inspect_err(|error| core.peers.epoch.note(error))?.0)
 }
 
-/// Kept while openraft may be asked for a vote. Until it has handled that request, this master makes
-/// no promise without it.
-pub struct Ballot<'a>(&'a Core);
-
-impl Drop for Ballot<'_> {
-    fn drop(&mut self) {
-        let peers = self.0.peers.clone();
-        // openraft handles its requests in order.
-        self.0.raft.external_request(move |state| peers.contact.close_ballot(*state.vote_ref()));
-    }
-}
-
 impl Core {
     pub(super) fn last_log(&self) -> Option<LogId> {
         self.log.with_wal(|wal| wal.last()).map(id_from_wal)
     }
 
-    pub(super) fn open_ballot(&self) -> Ballot<'_> {
-        self.peers.contact.open_ballot();
-        Ballot(self)
+    /// Runs a `request` that may change openraft's vote. Until openraft has handled it, this master
+    /// makes no promise without openraft, even if the caller is dropped.
+    async fn ballot<T: Send + 'static>(
+        &self,
+        request: impl Future<Output = Result<T, Fatal<Types>>> + Send + 'static,
+    ) -> Result<T, Fatal<Types>> {
+        let (raft, peers) = (self.raft.clone(), self.peers.clone());
+        peers.contact.open_ballot();
+        let task = seam::spawn(async move {
+            let answer = request.await?;
+            // openraft handles its requests in order.
+            raft.external_request(move |state| peers.contact.close_ballot(*state.vote_ref()))
+                .await?;
+            Ok(answer)
+        });
+        task.await.unwrap_or(Err(Fatal::Stopped))
     }
 
     /// Begins an election of this master.
     pub(super) async fn stand(&self) {
         self.peers.contact.hear();
-        let _ballot = self.open_ballot();
+        let raft = self.raft.clone();
+        let with_pre_vote = false;
         // An error means that openraft's core has ended, which `core::watch` reports.
-        let _ = self.raft.trigger().elect().await;
+        let _ = self.ballot(async move { raft.trigger().elect(with_pre_vote).await }).await;
+    }
+
+    /// Asks openraft for its vote for a candidate whose log ends at `last_log_id`.
+    ///
+    /// A leader counts itself in the majority of its lease, so it first gives that up. openraft keeps
+    /// a lease of its own, and sets it aside only for a transfer of the leadership.
+    pub(super) async fn vote(
+        &self,
+        candidate: Vote,
+        last_log_id: Option<LogId>,
+    ) -> Result<VoteResponse<Types>, Fatal<Types>> {
+        let given_up = self.leadership().map(|(own, _)| own).filter(|own| candidate > *own);
+        if let Some(own) = given_up {
+            self.peers.contact.renounce(own.leader_id.term);
+        }
+
+        let request =
+            VoteRequest { vote: candidate, last_log_id, leadership_transfer_from: given_up };
+        let raft = self.raft.clone();
+        self.ballot(async move { raft.vote(request).await.map_err(RaftError::unwrap_fatal) }).await
     }
 
     /// A candidate says that its election waits for disks. This master waits too, unless its own
@@ -275,20 +318,13 @@ impl Core {
         !is_followed && is_free && last >= self.last_log()
     }
 
-    /// Whether the request for this vote may go to openraft, which lets a leader vote at any time.
-    /// A leader counts itself in the majority of its lease, so it votes only after it has given
-    /// that up.
-    pub(super) fn may_vote(&self, candidate: Vote) -> bool {
+    /// Whether a request for a vote may go to openraft, which knows neither this master's lease nor
+    /// the promises that it has made during a slow sync.
+    pub(super) fn may_vote(&self) -> bool {
         if self.lease().is_some() {
             mark!("raft: a leader with a lease refuses a vote");
             return false;
         }
-        if self.peers.contact.is_promised() {
-            return false;
-        }
-        if let Some((own, _)) = self.leadership().filter(|(own, _)| candidate > *own) {
-            self.peers.contact.renounce(own.leader_id.term);
-        }
-        true
+        !self.peers.contact.is_promised()
     }
 }

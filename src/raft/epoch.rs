@@ -2,13 +2,13 @@
 //! two histories, which must never meet (invariant R4).
 
 use super::RaftConfig;
-use super::types::{LogCommand, Master, entry_bytes};
+use super::types::{LogCommand, Master, Membership, entry_bytes};
 use mooseng_core::ids::{EPOCH_SHIFT, LogIndex, Term};
 use mooseng_core::posix::Feature;
 use mooseng_core::{guard, pb};
 use mooseng_wal::{Wal, WalError};
 use mooseng_wire::{CallError, Refusal, RefusalCode};
-use openraft::{EntryPayload, Membership};
+use openraft::EntryPayload;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -78,8 +78,7 @@ pub fn begin(config: &RaftConfig, wal: &mut Wal) -> Result<(), WalError> {
     let proposals = [proposal].into_iter().chain(config.restore.clone()).collect();
     let command = pb::Command { proposals, rules, ..Default::default() };
     let own = Master { address: config.address.clone(), incarnation: config.incarnation };
-    let members = BTreeMap::from([(config.node.0, own)]);
-    let members = Membership::new(vec![members.keys().copied().collect()], members);
+    let members = Membership::from(BTreeMap::from([(config.node.0, own)]));
     let payloads =
         [EntryPayload::Normal(LogCommand::new(command)), EntryPayload::Membership(members)];
     for (term, payload) in (first..).map(Term).zip(payloads) {

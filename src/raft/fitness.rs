@@ -237,7 +237,7 @@ impl Core {
             return own;
         }
 
-        let members = self.raft.metrics().borrow().membership_config.clone();
+        let members = self.membership();
         let room_of = |id| Some(fitnesses.answer_of(id)?.unwrap_or_default().room());
         let has_quorum = |room: &DiskRoom| {
             is_majority(&members, |id| {
@@ -256,7 +256,7 @@ impl Core {
     /// Disk space that new commands can use before space is low, bytes.
     pub fn spare_disk_bytes(&self) -> u64 {
         let own = self.space.spare_bytes();
-        let members = self.raft.metrics().borrow().membership_config.clone();
+        let members = self.membership();
         let spare_of = |id| match self.peers.fitnesses.answer_of(id) {
             _ if id == self.node.0 => Some(own),
             answer => Some(answer?.map_or(u64::MAX, |fitness| fitness.spare_bytes)),

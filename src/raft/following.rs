@@ -9,6 +9,7 @@ use mooseng_core::ids::LogIndex;
 use mooseng_core::seam::{self, Mono, Mutex};
 use mooseng_core::{guard, pb};
 use mooseng_wire::calls;
+use openraft::rt::WatchReceiver;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;

@@ -12,6 +12,7 @@ use super::types::{LogId, id_to_pb};
 use mooseng_core::ids::{NodeId, Term};
 use mooseng_core::{guard, mark, maybe, pb, seam};
 use mooseng_wire::{CallError, calls};
+use openraft::rt::WatchReceiver;
 use std::sync::Arc;
 
 /// Heartbeat intervals in a round. Each round compares the leader's clock with the median once.
@@ -103,7 +104,7 @@ pub async fn attempt(core: &Core, followers: &[u64]) -> Option<bool> {
 /// entries.
 fn matched(core: &Core, node: u64, behind_max: u64) -> Option<LogId> {
     let metrics = core.raft.metrics();
-    let metrics = metrics.borrow();
+    let metrics = metrics.borrow_watched();
     let matched = metrics.replication.as_ref()?.get(&node).copied().flatten()?;
     (matched.index + behind_max >= metrics.last_log_index?).then_some(matched)
 }

@@ -87,7 +87,7 @@ impl Tally {
 
     /// The hash that a majority of the voters has.
     pub fn majority(&self, core: &Core) -> Option<u64> {
-        let members = core.raft.metrics().borrow().membership_config.clone();
+        let members = core.membership();
         let is_common = |hash: &u64| is_majority(&members, |id| self.0.get(&id) == Some(hash));
         self.0.values().copied().find(is_common)
     }

@@ -79,14 +79,15 @@ use log::Log;
 use machine::{Applier, Shared};
 use mooseng_core::ids::{LogIndex, NodeId, Term, Uuid};
 use mooseng_core::limits::Limits;
+use mooseng_core::pb;
 use mooseng_core::seam::Mutex;
 use mooseng_core::seam::{self, Disk};
-use mooseng_core::{guard, pb};
 use mooseng_namespace::Namespace;
 use mooseng_tables::{TableError, View};
 use mooseng_wal::{Wal, WalError};
 use mooseng_wire::{Incoming, Outgoing, Peer, Pool, Refusal, Role};
 use network::Peers;
+use openraft::rt::WatchReceiver;
 use space::Space;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -235,14 +236,9 @@ impl RaftNode {
         let (shared, checkpointed) =
             Shared::new(machine, checkpoint.as_ref(), &config.limits, observe, work)
                 .map_err(StartError::Identity)?;
-        let at_start = (
-            Term(wal.vote().map_or(0, |vote| vote.term.0)),
-            wal.last().map_or(LogIndex(0), |id| id.index),
-        );
-        let mut log = Log::new(wal, &config.limits, checkpointed)?;
+        let term = wal.vote().map_or(Term(0), |vote| vote.term);
+        let log = Log::new(wal, &config.limits, checkpointed)?;
         seam::settle().await;
-        let has_led_others = start::has_led_others(&config, &log, &shared).await?;
-        log.steps_down = guard!(RESTARTED_LEADER_KEEPS_TERM, has_led_others);
         if let Some(what) = repaired {
             shared.integrity.note_repair(what);
         }
@@ -253,7 +249,7 @@ impl RaftNode {
             damaged_for_good = suspicion.resume(&shared.integrity, &*config.disk, has_others);
         }
 
-        let peers = Peers::new(&config, at_start.0, pool, log.clone(), shared.clone());
+        let peers = Peers::new(&config, term, pool, log.clone(), shared.clone());
         let raft = openraft::Raft::new(
             config.node.0,
             Arc::new(start::openraft_config(&config)?),
@@ -290,7 +286,6 @@ impl RaftNode {
             proposals,
             reads,
             fatal: config.fatal.clone(),
-            at_start,
             space: space.state(),
             copies: Default::default(),
             last_commit_ms: 0.into(),
@@ -323,7 +318,7 @@ impl RaftNode {
     /// A request of this peer takes long to arrive. If the peer leads, its heartbeats wait behind
     /// these bytes, and this node must not take it for dead.
     pub fn arriving(&self, peer: &Peer) {
-        let leader = self.core.raft.metrics().borrow().current_leader;
+        let leader = self.core.raft.metrics().borrow_watched().current_leader;
         if peer.identity.role == Role::Master && leader == Some(peer.identity.node) {
             self.core.peers.contact.hear();
         }
@@ -426,7 +421,7 @@ impl RaftNode {
         let term = self.core.term();
         let last = self.core.shared.lock().last;
         let own = last.is_some_and(|id| id.leader_id.term == term.0);
-        self.is_leader() && own && !self.core.is_replaying() && !self.is_quarantined()
+        self.is_leader() && own && !self.is_quarantined()
     }
 
     /// The time that a command proposed now would carry, nanoseconds since 1970.

@@ -16,12 +16,11 @@ use mooseng_core::limits::Limits;
 use mooseng_core::seam::{Mono, Mutex, MutexGuard};
 use mooseng_core::{guard, mark, pb, seam, shrunk};
 use mooseng_wal::{Wal, WalError};
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{
-    AnyError, EntryPayload, LogState, OptionalSend, RaftLogReader, StorageError, StorageIOError,
-};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{EntryPayload, LogIdOptionExt, LogState, OptionalSend, RaftLogReader};
 use std::collections::VecDeque;
 use std::fmt::Debug;
+use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -55,9 +54,6 @@ pub struct Log {
     /// Ends the waits for a segment.
     is_stopping: Arc<AtomicBool>,
     checkpointed: watch::Receiver<Checkpointed>,
-    /// openraft gets the stored vote as that of a candidate, so that it does not go on leading in
-    /// that term.
-    pub steps_down: bool,
 }
 
 /// The last entry that the durable checkpoint covers, as an index of [`mooseng_wal`]. `None` means
@@ -74,14 +70,6 @@ struct State {
     entries: u64,
     inline_until: Mono,
     is_saving_vote: bool,
-}
-
-fn write_error(error: WalError) -> StorageError<u64> {
-    StorageIOError::write_logs(AnyError::new(&error)).into()
-}
-
-fn read_error(error: impl std::fmt::Display) -> StorageError<u64> {
-    StorageIOError::read_logs(AnyError::error(error)).into()
 }
 
 impl Log {
@@ -112,7 +100,6 @@ impl Log {
             voting: Arc::default(),
             is_stopping: Arc::default(),
             checkpointed,
-            steps_down: false,
         })
     }
 
@@ -332,9 +319,10 @@ impl State {
         }
     }
 
-    fn truncate(&mut self, from: &LogId) -> Result<(), WalError> {
-        self.wal.truncate(id_to_wal(from).index)?;
-        while self.recent.back().is_some_and(|(entry, _)| entry.log_id.index >= from.index) {
+    /// Removes the entries from this index of openraft on.
+    fn truncate(&mut self, from: u64) -> Result<(), WalError> {
+        self.wal.truncate(LogIndex(from + 1))?;
+        while self.recent.back().is_some_and(|(entry, _)| entry.log_id.index >= from) {
             if let Some((_, bytes)) = self.recent.pop_back() {
                 self.recent_bytes -= bytes;
             }
@@ -406,28 +394,28 @@ impl RaftLogReader<Types> for Log {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError<u64>> {
+    ) -> io::Result<Vec<Entry>> {
         let (from, to) = bounds(&range);
         let entries = self.state().read(from, to, usize::MAX);
         seam::settle().await;
-        entries.map_err(read_error)
+        entries.map_err(io::Error::other)
     }
 
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<Entry>, StorageError<u64>> {
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.vote())
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read_some(start..end);
         seam::settle().await;
-        entries.map_err(read_error)
+        entries.map_err(io::Error::other)
     }
 }
 
 impl RaftLogStorage<Types> for Log {
     type LogReader = Log;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError<u64>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let state = self.state();
         Ok(LogState {
             last_purged_log_id: state.wal.purged().map(id_from_wal),
@@ -439,7 +427,7 @@ impl RaftLogStorage<Types> for Log {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError<u64>> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         self.voting.notify_one();
         let set = |state: &mut State| {
             state.is_saving_vote = true;
@@ -447,21 +435,17 @@ impl RaftLogStorage<Types> for Log {
         };
         let saved = self.record(set).await;
         self.state().is_saving_vote = false;
-        saved.map_err(|error| StorageIOError::write_vote(AnyError::new(&error)).into())
+        saved.map_err(io::Error::other)
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError<u64>> {
-        Ok(self.vote().map(|vote| Vote { committed: vote.committed && !self.steps_down, ..vote }))
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError<u64>> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let Some(committed) = committed else { return Ok(()) };
         let _turn = self.turn.lock().await;
-        self.make_room(0).await.map_err(write_error)?;
-        self.state().wal.save_committed(id_to_wal(&committed)).map_err(write_error)
+        self.make_room(0).await.map_err(io::Error::other)?;
+        self.state().wal.save_committed(id_to_wal(&committed)).map_err(io::Error::other)
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError<u64>> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let state = self.state();
         let committed = state.wal.committed();
         let last = state.wal.last();
@@ -470,11 +454,7 @@ impl RaftLogStorage<Types> for Log {
         Ok(known.map(id_from_wal))
     }
 
-    async fn append<I>(
-        &mut self,
-        entries: I,
-        callback: LogFlushed<Types>,
-    ) -> Result<(), StorageError<u64>>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -490,21 +470,21 @@ impl RaftLogStorage<Types> for Log {
         };
         let synced = append.await;
         seam::settle().await;
-        synced.map_err(write_error)?;
-        callback.log_io_completed(Ok(()));
+        synced.map_err(io::Error::other)?;
+        callback.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError<u64>> {
+    async fn truncate_after(&mut self, last_kept: Option<LogId>) -> io::Result<()> {
         mark!("raft: conflicting entries truncated");
         let _turn = self.turn.lock().await;
-        self.make_room(0).await.map_err(write_error)?;
-        self.state().truncate(&log_id).map_err(write_error)
+        self.make_room(0).await.map_err(io::Error::other)?;
+        self.state().truncate(last_kept.next_index()).map_err(io::Error::other)
     }
 
     /// Waits until a durable checkpoint covers the entries, and only then removes them. openraft
     /// does not wait: it calls this as soon as it has passed a snapshot to the state machine.
-    async fn purge(&mut self, upto: LogId) -> Result<(), StorageError<u64>> {
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let needed = upto.index + 1;
         let reached = self
             .checkpointed
@@ -512,8 +492,8 @@ impl RaftLogStorage<Types> for Log {
             .await
             .map(|durable| durable.is_some());
         if !reached.unwrap_or(false) {
-            return Err(read_error("no checkpoint covers the entries to purge"));
+            return Err(io::Error::other("no checkpoint covers the entries to purge"));
         }
-        self.record(|state| state.purge(&upto)).await.map_err(write_error)
+        self.record(|state| state.purge(&upto)).await.map_err(io::Error::other)
     }
 }

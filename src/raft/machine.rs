@@ -15,9 +15,12 @@
 use super::inspect::Hashes;
 use super::integrity::{Cause, Integrity};
 use super::log::{Checkpointed, Log};
-use super::types::{Entry, LogId, Members, Types, id_from_pb, id_to_pb, membership_from_pb};
-use super::types::{Master, members_to_pb};
+use super::types::{
+    Entry, LogId, Members, Snapshot, SnapshotMeta, Types, id_from_pb, id_to_pb, members_to_pb,
+    membership_from_pb,
+};
 use super::work::DiskWork;
+use futures_util::{Stream, TryStreamExt};
 use mooseng_core::backoff::Backoff;
 use mooseng_core::ids::{LogIndex, NodeId, Term};
 use mooseng_core::limits::Limits;
@@ -26,11 +29,9 @@ use mooseng_core::{fault, guard, mark, pb, seam};
 use mooseng_namespace::Namespace;
 use mooseng_tables::{Checkpoint, Finished, Garbage, Installed, Read, Received, TableError, View};
 use openraft::entry::EntryPayload;
-use openraft::storage::RaftStateMachine;
-use openraft::{
-    AnyError, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError,
-    StorageIOError, StoredMembership,
-};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{OptionalSend, RaftSnapshotBuilder};
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -287,7 +288,7 @@ impl Shared {
                 self.rules.fetch_max(command.command.rules, Ordering::Relaxed);
             }
             EntryPayload::Membership(membership) => {
-                inner.members = StoredMembership::new(Some(entry.log_id), membership.clone());
+                inner.members = Members::new(Some(entry.log_id), membership.clone());
             }
         }
         inner.last = Some(entry.log_id);
@@ -414,21 +415,13 @@ pub fn checkpoint_meta(last: &LogId, members: &Members, state_hash: u64) -> pb::
 }
 
 /// openraft's description of a snapshot.
-pub fn describe(last: LogId, members: Members) -> SnapshotMeta<u64, Master> {
-    SnapshotMeta {
-        last_log_id: Some(last),
-        last_membership: members,
-        snapshot_id: format!("{last}"),
-    }
+pub fn describe(last: LogId, members: Members) -> SnapshotMeta {
+    SnapshotMeta { last_log_id: Some(last), last_membership: members }
 }
 
 /// Drops the garbage where blocking is allowed.
 async fn discard(garbage: Garbage) {
     seam::blocking(move || drop(garbage)).await;
-}
-
-fn snapshot_error(error: impl std::fmt::Display) -> StorageError<u64> {
-    StorageIOError::write_snapshot(None, AnyError::error(error)).into()
 }
 
 /// Pause before a checkpoint that found the disk full is tried again.
@@ -452,7 +445,9 @@ pub struct Builder {
 }
 
 impl RaftSnapshotBuilder<Types> for Builder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError<u64>> {
+    type SnapshotData = SnapshotBody;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         while let Some((checkpoint, last, members)) = self.begun().await? {
             let Some(finished) = self.write(checkpoint).await? else { continue };
             mark!("raft: checkpoint");
@@ -465,22 +460,22 @@ impl RaftSnapshotBuilder<Types> for Builder {
             discard(garbage).await;
         }
         let durable = self.shared.lock().durable.clone();
-        let (last, members) = durable.ok_or_else(|| snapshot_error("nothing to checkpoint"))?;
+        let (last, members) = durable.ok_or_else(|| io::Error::other("nothing to checkpoint"))?;
         let meta = describe(last, members);
-        Ok(Snapshot { meta, snapshot: Box::new(SnapshotBody::Checkpoint) })
+        Ok(Snapshot { meta, snapshot: SnapshotBody::Checkpoint })
     }
 }
 
 impl Builder {
     /// The checkpoint to write. `None` if none could begin: openraft then gets the last durable one
     /// again. If there is no durable one yet, this waits until the disk has room.
-    async fn begun(&mut self) -> Result<Option<Begun>, StorageError<u64>> {
+    async fn begun(&mut self) -> io::Result<Option<Begun>> {
         let mut backoff = Backoff::constant(FULL_PAUSE);
         while self.begun.is_none() && self.shared.lock().durable.is_none() {
             mark!("raft: the first checkpoint waits for space");
             backoff.wait().await;
             // This work does nothing, but is refused if the node is stopping.
-            self.shared.work.run(|| ()).await.ok_or_else(|| snapshot_error(STOPPING))?;
+            self.shared.work.run(|| ()).await.ok_or_else(|| io::Error::other(STOPPING))?;
             self.begun = self.shared.begin();
         }
         Ok(self.begun.take())
@@ -488,7 +483,7 @@ impl Builder {
 
     /// Writes a checkpoint, and tries again while the disk is full. Commands that free space are
     /// applied meanwhile. `None` if the tables are corrupt.
-    async fn write(&self, checkpoint: Checkpoint) -> Result<Option<Finished>, StorageError<u64>> {
+    async fn write(&self, checkpoint: Checkpoint) -> io::Result<Option<Finished>> {
         let mut checkpoint = Box::new(checkpoint);
         let mut backoff = Backoff::constant(FULL_PAUSE);
         loop {
@@ -497,7 +492,7 @@ impl Builder {
                 (checkpoint, written)
             };
             let tried = self.shared.work.run(write).await;
-            let (again, written) = tried.ok_or_else(|| snapshot_error(STOPPING))?;
+            let (again, written) = tried.ok_or_else(|| io::Error::other(STOPPING))?;
             match written {
                 Ok(finished) => return Ok(Some(finished)),
                 Err(error) if error.is_full() => {
@@ -511,7 +506,7 @@ impl Builder {
                 Err(error) if self.shared.quarantine_for(&error) => return Ok(None),
                 Err(error) => {
                     self.shared.stop_checkpoints();
-                    return Err(snapshot_error(error));
+                    return Err(io::Error::other(error));
                 }
             }
             checkpoint = again;
@@ -522,21 +517,16 @@ impl Builder {
 
 impl Applier {
     /// Replaces the state by a received snapshot.
-    async fn install(
-        &self,
-        last: LogId,
-        members: Members,
-        received: Received,
-    ) -> Result<(), StorageError<u64>> {
-        self.log.announce_install(&last).await.map_err(|error| snapshot_error(&error))?;
+    async fn install(&self, last: LogId, members: Members, received: Received) -> io::Result<()> {
+        self.log.announce_install(&last).await.map_err(io::Error::other)?;
         let installed = self.shared.work.run(move || received.publish()).await;
-        let installed = installed.ok_or_else(|| snapshot_error(STOPPING))?;
-        let installed = installed.map_err(snapshot_error)?;
+        let installed = installed.ok_or_else(|| io::Error::other(STOPPING))?;
+        let installed = installed.map_err(io::Error::other)?;
         mark!("raft: snapshot installed");
         let garbage = {
             let mut inner = self.shared.lock();
             let garbage = self.shared.show(&mut inner, installed, last, members.clone());
-            let garbage = garbage.map_err(snapshot_error)?;
+            let garbage = garbage.map_err(io::Error::other)?;
             inner.committed = Some(last);
             self.shared.set_durable(&mut inner, last, members);
             self.shared.integrity.note_caught_up();
@@ -548,47 +538,50 @@ impl Applier {
 }
 
 impl RaftStateMachine<Types> for Applier {
+    type SnapshotData = SnapshotBody;
     type SnapshotBuilder = Builder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, Members), StorageError<u64>> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Members)> {
         let inner = self.shared.lock();
         Ok((inner.last, inner.members.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Vec<pb::Outcome>>, StorageError<u64>>
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
-        let entries = Vec::from_iter(entries);
+        let (entries, responders): (Vec<_>, Vec<_>) = entries.try_collect().await?;
         if fault!("raft: entries applied late") {
             tokio::time::sleep(Duration::from_millis(30)).await;
         }
         self.rehearsal.run(&self.shared, &entries).await;
         let results = self.shared.apply(entries);
         seam::settle().await;
-        results.map_err(|(at, error)| StorageIOError::apply(at, AnyError::new(&error)).into())
+
+        let results = results.map_err(|(at, why)| io::Error::other(describe_failure(&at, &why)))?;
+        for (responder, outcomes) in responders.into_iter().zip(results) {
+            if let Some(responder) = responder {
+                responder.send(outcomes);
+            }
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         Builder { shared: self.shared.clone(), begun: self.shared.begin() }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotBody>, StorageError<u64>> {
-        Err(snapshot_error("snapshots are received by the node's own handler, not by openraft"))
-    }
-
     async fn install_snapshot(
         &mut self,
-        meta: &SnapshotMeta<u64, Master>,
-        snapshot: Box<SnapshotBody>,
-    ) -> Result<(), StorageError<u64>> {
-        let received = match &*snapshot {
+        meta: &SnapshotMeta,
+        snapshot: SnapshotBody,
+    ) -> io::Result<()> {
+        let received = match &snapshot {
             SnapshotBody::Received(received) => received.lock().take(),
             SnapshotBody::Checkpoint | SnapshotBody::Outgoing(_) => None,
         };
         let (Some(last), Some(received)) = (meta.last_log_id, received) else {
-            return Err(snapshot_error("not a received snapshot"));
+            return Err(io::Error::other("not a received snapshot"));
         };
         let installed = self.install(last, meta.last_membership.clone(), received).await;
         if installed.is_err() {
@@ -600,18 +593,18 @@ impl RaftStateMachine<Types> for Applier {
     /// While openraft starts, it calls this to learn which entries may be purged: the answer is the
     /// durable checkpoint. Later it calls this when a follower needs purged entries: the answer is
     /// the current state.
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError<u64>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let inner = self.shared.lock();
         if !self.shared.running.load(Ordering::Relaxed) {
             let durable = inner.durable.clone();
             return Ok(durable.map(|(last, members)| Snapshot {
                 meta: describe(last, members),
-                snapshot: Box::new(SnapshotBody::Checkpoint),
+                snapshot: SnapshotBody::Checkpoint,
             }));
         }
         Ok(inner.last.map(|last| Snapshot {
             meta: describe(last, inner.members.clone()),
-            snapshot: Box::new(SnapshotBody::Outgoing(inner.machine.db().view())),
+            snapshot: SnapshotBody::Outgoing(inner.machine.db().view()),
         }))
     }
 }

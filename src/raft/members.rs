@@ -8,6 +8,7 @@
 
 use super::ProposeError;
 use super::core::Core;
+use super::propose::is_lease_expired;
 use super::types::{Master, Types};
 use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::Errno;
@@ -19,8 +20,9 @@ use mooseng_core::{fault, guard, mark, pb, seam};
 use mooseng_namespace::tables::Masters;
 use mooseng_tables::Read;
 use mooseng_wire::{CallError, Pool, RefusalCode, calls};
-use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::ClientWriteResponse;
+use openraft::rt::WatchReceiver;
 use openraft::{ChangeMembers, ServerState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -35,7 +37,7 @@ const CHANGE_DEADLINE: Duration = Duration::from_secs(10);
 /// for the next call.
 const CALLS_PER_MASTER: u32 = 3;
 
-type Changed = Result<ClientWriteResponse<Types>, RaftError<u64, ClientWriteError<u64, Master>>>;
+type Changed = Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>;
 
 /// A member of the group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +62,8 @@ impl super::RaftNode {
             return self.applied();
         }
         let metrics = self.core.raft.metrics();
-        let matched = metrics.borrow().replication.as_ref().and_then(|all| *all.get(&node.0)?);
+        let matched =
+            metrics.borrow_watched().replication.as_ref().and_then(|all| *all.get(&node.0)?);
         LogIndex(matched.map_or(0, |id| id.index + 1)).min(self.applied())
     }
 }
@@ -219,7 +222,7 @@ pub async fn remove(core: &Core, node: NodeId) -> Result<(), ProposeError> {
 /// the remaining ones. Otherwise the change could neither be committed nor taken back.
 async fn check_removal(core: &Core, node: NodeId) -> Result<(), ProposeError> {
     // After an interrupted change there are two sets of voters, and the removal applies to the newer.
-    let config = core.raft.metrics().borrow().membership_config.clone();
+    let config = core.membership();
     let present = config.membership().get_joint_config();
     let mut left = present.last().cloned().unwrap_or_default();
 
@@ -246,7 +249,7 @@ fn check_majority(core: &Core, voters: &BTreeSet<u64>) -> Result<(), ProposeErro
 }
 
 /// Makes one change of the membership at a time. Tries again while openraft is still committing an
-/// earlier one.
+/// earlier one or the first entry of the term, or waits for a heartbeat.
 async fn change<F: Future<Output = Changed>>(
     core: &Core,
     begin: impl Fn() -> F,
@@ -267,26 +270,20 @@ async fn change_checked<
         let _alone = core.changing.lock().await;
         let mut backoff = Backoff::constant(core.limits.heartbeat);
         loop {
-            // A leader that has removed itself steps down only at openraft's next tick, and openraft
-            // does not refuse its changes until then.
-            let is_member = core.members().iter().any(|member| member.node == core.node);
-            if guard!(REMOVED_LEADER_CHANGES_MEMBERS, !is_member) {
-                return Err(core.not_leader());
-            }
-
             check().await?;
             match begin().await {
                 Ok(_) => return Ok(()),
                 Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                    ChangeMembershipError::InProgress(_),
-                ))) => {
-                    backoff.wait().await;
-                }
+                    ChangeMembershipError::InProgress(_)
+                    | ChangeMembershipError::UncommittedLeaderLog(_),
+                ))) => {}
+                Err(RaftError::APIError(error)) if is_lease_expired(&error) => {}
                 Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
                     return Err(core.not_leader());
                 }
                 Err(error) => return Err(ProposeError::Unknown(error.to_string())),
             }
+            backoff.wait().await;
         }
     };
     let given_up = fault!("raft: change of members given up");
@@ -374,7 +371,7 @@ fn moved_members(core: &Core) -> BTreeMap<u64, Master> {
 /// would need the new one. And the whole group would stop if its machine, which has just lost a
 /// disk, failed again.
 fn voters_with(core: &Core, node: NodeId) -> BTreeSet<u64> {
-    let config = core.raft.metrics().borrow().membership_config.clone();
+    let config = core.membership();
     let members = config.membership();
     let address = |id: &u64| members.get_node(id).map(|master| &master.address);
     let stays = |id: &u64| address(id) != address(&node.0);
@@ -382,8 +379,9 @@ fn voters_with(core: &Core, node: NodeId) -> BTreeSet<u64> {
     voters.filter(stays).chain([node.0]).collect()
 }
 
-/// Whether a change of the membership was interrupted after the first of its two steps. openraft
-/// (0.9.25) takes the second step only while the caller that began the change waits for it, and
+/// Whether a change of the membership was interrupted after the first of two steps, which the
+/// replacement of a voter needs. A leader of version 0.5.0 takes two for each change of the voters.
+/// openraft takes the second step only while the caller that began the change waits for it, and
 /// that caller may have ended or given up. Until the second step every commit needs a majority of
 /// the old voters and one of the new voters.
 fn is_half_changed(core: &Core) -> bool {
@@ -414,7 +412,7 @@ fn learner_to_promote(core: &Core) -> Option<NodeId> {
     let members = core.members();
     let waiting = waiting_learners(core, &members);
     let metrics = core.raft.metrics();
-    let metrics = metrics.borrow();
+    let metrics = metrics.borrow_watched();
     if metrics.state != ServerState::Leader {
         return None;
     }

@@ -11,8 +11,8 @@ use super::pace::HUNG_SYNC;
 use super::purge::Held;
 use super::reach::Reach;
 use super::types::{
-    Entry, LogId, Master, Types, Vote, entry_bytes, id_from_pb, id_to_pb, members_to_pb,
-    opt_id_from_pb, vote_from_pb, vote_to_pb,
+    Entry, Master, Raft, Snapshot, SnapshotMeta, Types, Vote, entry_bytes, id_from_pb, id_to_pb,
+    members_to_pb, opt_id_from_pb, vote_from_pb, vote_to_pb,
 };
 use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, StreamExt};
@@ -20,20 +20,18 @@ use mooseng_core::backoff::Backoff;
 use mooseng_core::ids::{NodeId, Term, Uuid};
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::raft_append_reply::Result as Appended;
-use mooseng_core::seam::{self, Mutex};
-use mooseng_core::{fault, guard, mark, pb};
+use mooseng_core::{fault, guard, mark, pb, seam};
 use mooseng_tables::View;
 use mooseng_wire::{CallError, Direction, FIRST_PIECE_BYTES, Pool, calls};
+use openraft::OptionalSend;
 use openraft::entry::EntryPayload;
-use openraft::error::{
-    Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
-};
-use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{OptionalSend, Snapshot, SnapshotMeta};
-
+use openraft::rt::WatchReceiver;
+use openraft::type_config::TypeConfigExt;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -54,8 +52,6 @@ const VOTE_DEADLINE: Duration = Duration::from_secs(20);
 /// An append may wait for so many syncs of the follower.
 const APPEND_SYNCS: u32 = 4;
 
-type AppendError = RPCError<u64, Master, RaftError<u64>>;
-
 /// What all connections to other masters share.
 pub struct Peers {
     pub contact: Contact,
@@ -71,7 +67,7 @@ pub struct Peers {
     pub held: Held,
     pub clocks: Arc<Clocks>,
     /// This node's openraft; empty until it has started.
-    pub raft: OnceLock<openraft::Raft<Types>>,
+    pub raft: OnceLock<Raft>,
     /// Tells by which rules this node applies commands.
     pub shared: Arc<Shared>,
 }
@@ -102,28 +98,6 @@ impl Peers {
         })
     }
 
-    /// Waits until openraft's core has handled all earlier reports of the replication tasks, but
-    /// for one heartbeat interval at most. Called before a replication task learns that its
-    /// follower has a higher vote.
-    ///
-    /// The task (openraft 0.9.25) ends at once when it learns that, before the core does. But an
-    /// earlier report about the follower may make the core pass a snapshot to the task. If the task
-    /// has ended by then, the core ends too ("replication channel closed"), and with it the whole
-    /// node.
-    ///
-    /// The core answers requests between two batches of reports. So after two answers it has
-    /// handled all reports that were made before the first request.
-    async fn wait_for_reports(&self) {
-        let Some(raft) = self.raft.get() else { return };
-        let twice = async {
-            raft.with_raft_state(|_| ()).await?;
-            raft.with_raft_state(|_| ()).await
-        };
-        // If the core is too busy to answer in time, the danger remains. If it has ended, there is
-        // nothing to wait for.
-        let _ = tokio::time::timeout(self.limits.heartbeat, twice).await;
-    }
-
     /// The rules that a peer must know, or this node sends it no entries and no snapshots.
     fn rules(&self) -> u32 {
         self.shared.rules()
@@ -134,7 +108,7 @@ impl Peers {
     fn is_stalled(&self, own: u64) -> bool {
         let waited = self.log.pace.busy_for().filter(|time| *time > self.limits.heartbeat);
         let (Some(waited), Some(raft)) = (waited, self.raft.get()) else { return false };
-        let members = raft.metrics().borrow().membership_config.clone();
+        let members = raft.metrics().borrow_watched().membership_config.clone();
         let others = self.fitnesses.stall_time_without(own, &members);
         waited > others.map_or(HUNG_SYNC, |time| time.min(HUNG_SYNC))
     }
@@ -189,6 +163,11 @@ impl Peers {
                 Duration::from_millis(reply.promise_ms.into()),
             ),
         }
+        if reply.result() == Appended::Success {
+            let last = request.heads.last().map_or(request.prev, |head| head.log_id);
+            let last = opt_id_from_pb(&last).map_err(CallError::Lost)?;
+            self.contact.note_matched(vote, target.0, last);
+        }
         if request.heads.is_empty() {
             self.contact.note_round_trip(target.0, seam::now().since(sent));
             // The follower waits for its disk, so it is not the network that delays the entries.
@@ -222,26 +201,19 @@ impl Peers {
 
     /// Sends a heartbeat in a task. Its answer goes to [`Contact`].
     pub fn beat(self: &Arc<Peers>, vote: Vote, to: u64, master: &Master) {
-        self.send_empty(master.clone(), self.empty_append(vote, to, master), || {});
+        self.send_empty(master.clone(), self.empty_append(vote, to, master));
     }
 
-    /// Sends an append without entries in a task, which calls `matched` if the follower has the
-    /// position that it names.
-    fn send_empty(
-        self: &Arc<Peers>,
-        master: Master,
-        request: pb::RaftAppendRequest,
-        matched: impl FnOnce() + Send + 'static,
-    ) {
+    /// Sends an append without entries in a task.
+    fn send_empty(self: &Arc<Peers>, master: Master, request: pb::RaftAppendRequest) {
         let peers = self.clone();
         seam::spawn(async move {
             let to = (NodeId(request.to), &master, 0);
             let reply = peers.append(to, &request, Vec::new(), peers.limits.election_max).await;
-            match (reply.map(|reply| reply.result()), peers.raft.get()) {
-                (Ok(Appended::Success), _) => matched(),
+            let is_deposed = reply.is_ok_and(|reply| reply.result() == Appended::HigherVote);
+            if is_deposed && let Some(raft) = peers.raft.get() {
                 // openraft learns of the vote from its next call.
-                (Ok(Appended::HigherVote), Some(raft)) => _ = raft.trigger().heartbeat().await,
-                _ => {}
+                let _ = raft.trigger().heartbeat().await;
             }
         });
     }
@@ -251,13 +223,7 @@ impl RaftNetworkFactory<Types> for Arc<Peers> {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, node: &Master) -> Link {
-        Link {
-            peers: self.clone(),
-            target: NodeId(target),
-            master: node.clone(),
-            appending: None,
-            matched: Arc::default(),
-        }
+        Link { peers: self.clone(), target: NodeId(target), master: node.clone() }
     }
 }
 
@@ -266,26 +232,6 @@ pub struct Link {
     peers: Arc<Peers>,
     target: NodeId,
     master: Master,
-    /// The append call under way, if it has entries. openraft drops an append after a heartbeat
-    /// interval and repeats it, but the call may take longer. So the call runs in a task, and the
-    /// repeated append waits for that task.
-    appending: Option<(pb::RaftAppendRequest, Call)>,
-    /// The last entry that the peer has confirmed on this link.
-    matched: Arc<Mutex<Option<LogId>>>,
-}
-
-/// A call in a task, which ends when this is dropped.
-struct Call(tokio::task::JoinHandle<Result<pb::RaftAppendReply, CallError>>);
-
-impl Drop for Call {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-fn raise(matched: &Mutex<Option<LogId>>, to: Option<LogId>) {
-    let mut matched = matched.lock();
-    *matched = to.max(*matched);
 }
 
 /// The rules that an entry must be applied by; 0 if it names none.
@@ -296,30 +242,22 @@ fn rules_of(entry: &Entry) -> u32 {
     }
 }
 
-/// Drops the entries of an append that do not fit into `piece` bytes (invariant N2), but not the
-/// first one.
-fn shortened(
-    mut request: pb::RaftAppendRequest,
-    mut payload: Vec<Bytes>,
-    piece: usize,
-) -> (pb::RaftAppendRequest, Vec<Bytes>) {
+/// Drops the entries that do not fit into `piece` bytes (invariant N2), but not the first one.
+fn shorten(entries: &mut Vec<Entry>, piece: usize) {
     let mut bytes = 0;
-    let fitting = payload.iter().take_while(|entry| {
-        bytes += entry.len();
+    let fitting = entries.iter().take_while(|entry| {
+        bytes += entry_bytes(&entry.payload).len();
         bytes <= piece
     });
-    let count = fitting.count().max(1);
-    request.heads.truncate(count);
-    payload.truncate(count);
-    (request, payload)
+    entries.truncate(fitting.count().max(1));
 }
 
 /// The error that makes openraft pause before it tries again.
-fn unreachable(error: &CallError) -> Unreachable {
+fn unreachable(error: &CallError) -> Unreachable<Types> {
     Unreachable::new(error)
 }
 
-fn malformed(why: String) -> NetworkError {
+fn malformed(why: String) -> NetworkError<Types> {
     NetworkError::new(&CallError::Lost(format!("malformed reply: {why}")))
 }
 
@@ -345,57 +283,49 @@ impl Link {
     /// Sends an append without entries, and answers at once from what the peer has confirmed
     /// before. openraft sends one after each commit, and the next entry would wait a round trip for
     /// it.
+    ///
+    /// Heartbeats are such appends too. openraft accepts no entries while its own lease has run out,
+    /// which with a far majority would be after each heartbeat. No read relies on that lease.
     fn append_nothing(
         &self,
-        request: pb::RaftAppendRequest,
-        prev: Option<LogId>,
-    ) -> Result<AppendEntriesResponse<u64>, NetworkError> {
-        let matched = self.matched.clone();
-        self.peers.send_empty(self.master.clone(), request, move || raise(&matched, prev));
-        if prev <= *self.matched.lock() {
-            Ok(AppendEntriesResponse::Success)
-        } else {
-            Err(NetworkError::new(&CallError::Deadline))
+        rpc: &AppendEntriesRequest<Types>,
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let (request, _) = self.append_request(rpc);
+        self.peers.send_empty(self.master.clone(), request);
+
+        if rpc.prev_log_id > self.peers.contact.matched(rpc.vote, self.target.0) {
+            return Err(NetworkError::new(&CallError::Deadline).into());
         }
+        Ok(Ok(rpc.prev_log_id))
     }
 
-    /// Sends entries. If a call with the first of them is under way, waits for that one instead:
-    /// under load each repetition has more entries, and none would reach a far peer in time.
+    /// Sends as many of the entries as one call should carry. openraft sends the others again.
     async fn append(
-        &mut self,
-        request: pb::RaftAppendRequest,
-        (payload, rules): (Vec<Bytes>, u32),
-    ) -> Result<pb::RaftAppendReply, CallError> {
-        let entries = request.heads.len();
-        let same = |begun: &pb::RaftAppendRequest| {
-            (&begun.vote, &begun.prev) == (&request.vote, &request.prev)
-                && request.heads.starts_with(&begun.heads)
-        };
-        if self.appending.as_ref().is_none_or(|(begun, _)| !same(begun)) {
-            let peers = self.peers.clone();
-            let target = self.target;
-            let master = self.master.clone();
-            let piece = peers.piece(target, &master.address);
-            let (request, payload) = shortened(request, payload, piece);
-            let begun = request.clone();
-            let call = async move {
-                let sync_time = peers.fitnesses.sync_time_of(target.0).min(HUNG_SYNC);
-                let deadline = peers.limits.append_deadline + sync_time * APPEND_SYNCS;
-                peers.append((target, &master, rules), &request, payload, deadline).await
-            };
-            self.appending = Some((begun, Call(seam::spawn(call))));
+        &self,
+        mut rpc: AppendEntriesRequest<Types>,
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let Link { peers, target, master } = self;
+        shorten(&mut rpc.entries, peers.piece(*target, &master.address));
+        let (request, payload) = self.append_request(&rpc);
+        let rules = rpc.entries.iter().map(rules_of).max().unwrap_or(0);
+
+        let sync_time = peers.fitnesses.sync_time_of(target.0).min(HUNG_SYNC);
+        let deadline = peers.limits.append_deadline + sync_time * APPEND_SYNCS;
+        let reply = peers.append((*target, master, rules), &request, payload, deadline).await;
+        let reply = reply.map_err(|error| unreachable(&error))?;
+
+        match (reply.result(), rpc.prev_log_id) {
+            (Appended::Success, _) => Ok(Ok(rpc.last_log_id())),
+            (Appended::Conflict, Some(log_id)) => {
+                Ok(Err(AppendError::Conflict { log_id, hint: None }))
+            }
+            (Appended::HigherVote, _) => {
+                Ok(Err(AppendError::HigherVote(vote_from_pb(&reply.vote).map_err(malformed)?)))
+            }
+            (result @ (Appended::Conflict | Appended::Partial | Appended::Unspecified), _) => {
+                Err(malformed(format!("unexpected result {result:?}")).into())
+            }
         }
-        let (begun, call) = self.appending.as_mut().expect("just set");
-        let result = (&mut call.0).await;
-        let part =
-            begun.heads.last().filter(|_| begun.heads.len() < entries).and_then(|head| head.log_id);
-        self.appending = None;
-        let mut reply = result.map_err(|error| CallError::Lost(error.to_string()))??;
-        if part.is_some() && reply.result() == Appended::Success {
-            reply.result = Appended::Partial.into();
-            reply.matched = part;
-        }
-        Ok(reply)
     }
 
     /// Sends one piece of a snapshot, several times if necessary, and beyond that while the
@@ -454,9 +384,9 @@ impl Link {
     async fn send_snapshot(
         &self,
         vote: Vote,
-        meta: SnapshotMeta<u64, Master>,
+        meta: SnapshotMeta,
         view: View,
-    ) -> Result<Vote, StreamingError<Types, Fatal<u64>>> {
+    ) -> Result<Vote, StreamingError<Types>> {
         let mut request = pb::RaftSnapshotRequest {
             vote: Some(vote_to_pb(&vote)),
             meta: Some(pb::RaftSnapshotMeta {
@@ -464,7 +394,7 @@ impl Link {
                 membership: Some(members_to_pb(&meta.last_membership)),
                 // Each attempt has an id of its own, so that the follower does not mix the pieces
                 // of two attempts.
-                id: format!("{}-{:016x}", meta.snapshot_id, seam::rng::random_u64()),
+                id: seam::rng::random_uuid().to_string(),
                 state_hash: view.hash(),
             }),
             offset: 0,
@@ -535,7 +465,7 @@ async fn cut(
     view: View,
     from: Vec<u8>,
     bytes: usize,
-) -> Result<(Bytes, Option<Vec<u8>>), StreamingError<Types, Fatal<u64>>> {
+) -> Result<(Bytes, Option<Vec<u8>>), StreamingError<Types>> {
     // On a full disk a checkpoint may have to wait until this view is dropped. Without the
     // checkpoint the log is not purged, and the disk stays full. The next attempt sends a newer
     // state.
@@ -553,66 +483,30 @@ async fn cut(
         if shared.quarantine_for(&error) {
             return in_doubt().into();
         }
-        let error = openraft::AnyError::error(error);
-        openraft::StorageError::from(openraft::StorageIOError::read_snapshot(None, error)).into()
+        openraft::StorageError::read_snapshot(None, Types::err_from_error(&error)).into()
     })
 }
 
-impl RaftNetwork<Types> for Link {
+impl RaftNetworkV2<Types> for Link {
+    type SnapshotData = SnapshotBody;
+
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, AppendError> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let highest = self.peers.contact.highest_vote();
         if highest > rpc.vote {
-            self.peers.wait_for_reports().await;
-            return Ok(AppendEntriesResponse::HigherVote(highest));
+            return Ok(Err(AppendError::HigherVote(highest)));
         }
-        // openraft reads the entries from the log after it has chosen `prev_log_id`. If this node
-        // was deposed, the new leader may have replaced or purged entries in between. Then the
-        // entries do not follow `prev_log_id`, and a follower that does not know the new term yet
-        // would accept them at the wrong place.
-        let first_index = rpc.prev_log_id.as_ref().map_or(0, |prev| prev.index + 1);
-        let begins_there =
-            rpc.entries.first().is_none_or(|entry| entry.log_id.index == first_index);
-        let holds_prev = rpc.prev_log_id.as_ref().is_none_or(|prev| self.peers.log.holds(prev));
-        let in_order = begins_there && holds_prev;
-        if !in_order && !rpc.entries.is_empty() {
-            mark!("raft: entries that do not follow are not sent");
-            let why = CallError::NotSent("the log changed in the meantime".to_owned());
-            return Err(RPCError::Unreachable(unreachable(&why)));
-        }
-        let (request, payload) = self.append_request(&rpc);
-        let Some(last) = rpc.entries.last() else {
-            return Ok(self.append_nothing(request, rpc.prev_log_id)?);
-        };
-        let rules = rpc.entries.iter().map(rules_of).max().unwrap_or(0);
-        let reply = self.append(request, (payload, rules)).await;
-        let reply = reply.map_err(|error| RPCError::Unreachable(unreachable(&error)))?;
-        Ok(match reply.result() {
-            Appended::Success => {
-                raise(&self.matched, Some(last.log_id));
-                AppendEntriesResponse::Success
-            }
-            Appended::Partial => AppendEntriesResponse::PartialSuccess(
-                opt_id_from_pb(&reply.matched).map_err(malformed)?,
-            ),
-            Appended::Conflict => AppendEntriesResponse::Conflict,
-            Appended::HigherVote => {
-                let theirs = vote_from_pb(&reply.vote).map_err(malformed)?;
-                self.peers.wait_for_reports().await;
-                AppendEntriesResponse::HigherVote(theirs)
-            }
-            Appended::Unspecified => return Err(malformed("no result".to_owned()).into()),
-        })
+        if rpc.entries.is_empty() { self.append_nothing(&rpc) } else { self.append(rpc).await }
     }
 
     async fn vote(
         &mut self,
-        rpc: VoteRequest<u64>,
+        rpc: VoteRequest<Types>,
         _option: RPCOption,
-    ) -> Result<VoteResponse<u64>, RPCError<u64, Master, RaftError<u64>>> {
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let request = pb::RaftVoteRequest {
             vote: Some(vote_to_pb(&rpc.vote)),
             last_log: rpc.last_log_id.as_ref().map(id_to_pb),
@@ -642,24 +536,31 @@ impl RaftNetwork<Types> for Link {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<Types>,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<Types, Fatal<u64>>> {
-        let SnapshotBody::Outgoing(view) = *snapshot.snapshot else {
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let SnapshotBody::Outgoing(view) = snapshot.snapshot else {
             return Err(malformed("the snapshot has no rows".to_owned()).into());
         };
-        self.peers.held.begin(self.target.0, snapshot.meta.last_log_id.as_ref());
+        let last = snapshot.meta.last_log_id;
+        self.peers.held.begin(self.target.0, last.as_ref());
+
         let mut cancel = pin!(cancel);
         let mut sending = pin!(self.send_snapshot(vote, snapshot.meta, view));
-        tokio::select! {
+        let theirs = tokio::select! {
             biased;
-            closed = &mut cancel => Err(closed.into()),
-            sent = &mut sending => sent.map(SnapshotResponse::new),
+            closed = &mut cancel => return Err(closed.into()),
+            sent = &mut sending => sent?,
+        };
+
+        if theirs <= vote {
+            self.peers.contact.note_matched(vote, self.target.0, last);
         }
+        Ok(SnapshotResponse::new(theirs))
     }
 
-    fn backoff(&self) -> openraft::network::Backoff {
-        openraft::network::Backoff::new(std::iter::repeat(self.peers.limits.heartbeat * 2))
+    fn backoff(&self) -> Option<openraft::network::Backoff> {
+        Some(openraft::network::Backoff::new(std::iter::repeat(self.peers.limits.heartbeat * 2)))
     }
 }

@@ -6,12 +6,13 @@ use super::types::{LogCommand, Types};
 use futures_util::future::join_all;
 use mooseng_core::ids::{LogIndex, Term};
 use mooseng_core::{fault, guard, invariant, mark, maybe, pb, seam};
-use openraft::error::ClientWriteError;
+use openraft::errors::{ClientWriteError, ForwardReason};
+use openraft::impls::OneshotResponder;
 use openraft::raft::ClientWriteResult;
 use prost::Message;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{AcquireError, OwnedSemaphorePermit, mpsc, oneshot};
 
 /// Most log entries that are appended and not yet applied, and so the number of [`Core::slots`].
 /// Unless [`Core::overlaps_entries`], an entry takes all slots: while it is written, proposals
@@ -27,10 +28,13 @@ const YIELDS_MAX: usize = 4;
 /// Term and index of a proposal's log entry, and its outcome.
 pub type Done = (Term, LogIndex, pb::Outcome);
 
+/// Where the answer to a proposal goes.
+type Answer = oneshot::Sender<Result<Done, ProposeError>>;
+
 /// A proposal that waits to be packed into a log entry, and where its answer goes.
 pub struct Waiting {
     pub proposal: pb::Proposal,
-    pub answer: oneshot::Sender<Result<Done, ProposeError>>,
+    pub answer: Answer,
 }
 
 /// Proposes what comes from the queue, until the queue is closed.
@@ -91,23 +95,59 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
         let frugal = core.space_is_low();
         let (super::steady::Time { wall_ns: time_ns, skew_ns, .. }, is_set_back) = core.stamp();
         let command = pb::Command { time_ns, proposals, rules, frugal, skew_ns, is_set_back };
-        let term = core.term();
-        let began = seam::now();
-        match core.raft.client_write_ff(LogCommand::new(command)).await {
-            Ok(written) => {
-                let core = core.clone();
-                seam::spawn(async move {
-                    let result = outcome(&core, term, written).await;
-                    let took_ms = seam::now().since(began).as_millis() as u64;
-                    core.last_commit_ms.store(took_ms, Ordering::Relaxed);
-                    if fault!("raft: answer late") {
-                        tokio::time::sleep(core.limits.heartbeat / 2).await;
-                    }
-                    drop(slots);
-                    answer(&core, result, answers);
-                });
-            }
-            Err(_) => answer(&core, None, answers),
+        write(&core, LogCommand::new(command), answers, slots).await;
+    }
+}
+
+/// Passes an entry to openraft, and answers its proposals in a task. `slots` are kept until then.
+async fn write(
+    core: &Arc<Core>,
+    entry: LogCommand,
+    answers: Vec<Answer>,
+    slots: Result<OwnedSemaphorePermit, AcquireError>,
+) {
+    let term = core.term();
+    let began = seam::now();
+    let command = entry.command.clone();
+    let (responder, written) = OneshotResponder::new_pair();
+    if core.raft.client_write_ff(entry, Some(responder)).await.is_err() {
+        return answer(core, None, answers);
+    }
+
+    let core = core.clone();
+    seam::spawn(async move {
+        let result = outcome(&core, term, written).await;
+        let is_turned_away = matches!(&result, Some(Err(error)) if is_lease_expired(error));
+        if guard!(PAUSED_LEADER_FAILS_PROPOSALS, is_turned_away) {
+            return queue_again(&core, &command.proposals, answers).await;
+        }
+
+        let took_ms = seam::now().since(began).as_millis() as u64;
+        core.last_commit_ms.store(took_ms, Ordering::Relaxed);
+        if fault!("raft: answer late") {
+            tokio::time::sleep(core.limits.heartbeat / 2).await;
+        }
+        drop(slots);
+        answer(&core, result, answers);
+    });
+}
+
+/// Whether openraft has refused an entry only because it has sent no heartbeat lately, as after a
+/// slow sync or a pause of the process. It has not appended that entry.
+pub fn is_lease_expired(error: &ClientWriteError<Types>) -> bool {
+    matches!(error, ClientWriteError::ForwardToLeader(to) if to.reason == ForwardReason::LeaseExpired)
+}
+
+/// Queues the proposals of such an entry again, after a heartbeat.
+async fn queue_again(core: &Core, proposals: &[pb::Proposal], answers: Vec<Answer>) {
+    mark!("raft: proposals wait for a heartbeat");
+    // An error means that openraft's core has ended, which `core::watch` reports.
+    let _ = core.raft.trigger().heartbeat().await;
+    tokio::time::sleep(core.limits.heartbeat / 10).await;
+
+    for (proposal, answer) in proposals.iter().cloned().zip(answers) {
+        if let Err(refused) = core.proposals.try_send(Waiting { proposal, answer }) {
+            let _ = refused.into_inner().answer.send(Err(ProposeError::Busy));
         }
     }
 }
@@ -166,8 +206,8 @@ fn piece_of_majority(core: &Core) -> usize {
     pieces.get(pieces.len() / 2).copied().unwrap_or(usize::MAX)
 }
 
-/// Waits for the outcome of an entry; `None` if it stays unknown. openraft never answers if another
-/// leader commits the entry and this node then gets it as part of a snapshot. So the wait ends when
+/// Waits for the outcome of an entry; `None` if it stays unknown. openraft answers only when this
+/// node applies or discards the entry, which needs a leader that reaches it. So the wait ends when
 /// this node no longer leads in `term`.
 async fn outcome<E>(
     core: &Core,
@@ -189,11 +229,7 @@ async fn outcome<E>(
 }
 
 /// Answers the proposals of an entry.
-fn answer(
-    core: &Core,
-    result: Option<ClientWriteResult<Types>>,
-    answers: Vec<oneshot::Sender<Result<Done, ProposeError>>>,
-) {
+fn answer(core: &Core, result: Option<ClientWriteResult<Types>>, answers: Vec<Answer>) {
     let failed = match result {
         // An entry has at least one proposal, so this master has not applied it.
         Some(Ok(response)) if response.data.is_empty() => {
@@ -208,9 +244,10 @@ fn answer(
             }
             return;
         }
-        // openraft says this also of an entry that was appended here before another master was
-        // elected. The new leader may still commit that entry.
-        Some(Err(ClientWriteError::ForwardToLeader(_))) => {
+        // The new leader may still commit an entry that this master has discarded.
+        Some(Err(
+            ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_),
+        )) => {
             let leader = core.leader().map_or("unknown".to_owned(), |(_, address)| address);
             ProposeError::Unknown(format!(
                 "this master is no longer the leader; the leader is {leader}"

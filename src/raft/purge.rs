@@ -6,14 +6,15 @@
 //! soon as it has installed this one. If the log takes more space than the disk has left, they are
 //! purged all the same.
 //!
-//! openraft's own policy (0.9.25) does not consider snapshots that are being sent. It is switched
+//! openraft's own policy does not consider snapshots that are being sent. It is switched
 //! off, and this module decides instead.
 
 use super::core::Core;
-use super::types::{LogId, Master};
+use super::types::{LogId, Types};
 use mooseng_core::seam::Mutex;
 use mooseng_core::{guard, mark, shrunk};
 use openraft::RaftMetrics;
+use openraft::rt::WatchReceiver;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -36,7 +37,7 @@ impl Held {
     /// The last entry that none of these followers needs; `None` if there is no such follower.
     /// First removes those that have caught up: they have installed their snapshot and lack at most
     /// `kept` entries.
-    fn upto(&self, metrics: &RaftMetrics<u64, Master>, kept: u64) -> Option<u64> {
+    fn upto(&self, metrics: &RaftMetrics<Types>, kept: u64) -> Option<u64> {
         let mut held = self.0.lock();
         // Only a leader replicates.
         let Some(replication) = &metrics.replication else {
@@ -75,7 +76,7 @@ pub async fn purge(core: &Core) {
 /// be purged all the time.
 fn target(core: &Core) -> Option<(u64, u64)> {
     let metrics = core.raft.metrics();
-    let metrics = metrics.borrow();
+    let metrics = metrics.borrow_watched();
     let kept = core.limits.log_entries_kept;
     // On a nearly full disk a free segment is more important than entries that a follower might ask
     // for.

@@ -12,7 +12,6 @@ use super::{RaftConfig, TABLES, handover};
 use mooseng_core::seam::{self, Disk, OpenMode};
 use mooseng_core::{guard, mark};
 use mooseng_tables::{Db, Read, TableError};
-use openraft::raft::VoteRequest;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -164,12 +163,8 @@ async fn step_down(core: &Core) {
 
     // openraft has no call for this. A vote for no master in the next term ends the present one.
     let Some((vote, _)) = core.leadership() else { return };
-    let term = vote.leader_id.term;
-    core.peers.contact.renounce(term);
-    let request = VoteRequest { vote: Vote::new(term + 1, 0), last_log_id: core.last_log() };
-    let _ballot = core.open_ballot();
     // An error means that openraft's core has ended, which `core::watch` reports.
-    let _ = core.raft.vote(request).await;
+    let _ = core.vote(Vote::new(vote.leader_id.term + 1, 0), core.last_log()).await;
 }
 
 /// What a start has found out about tables that an earlier process has marked.

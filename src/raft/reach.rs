@@ -104,7 +104,7 @@ pub async fn run(core: Arc<Core>) {
                 );
             }
         }
-        let members = core.raft.metrics().borrow().membership_config.clone();
+        let members = core.membership();
         if is_majority(&members, |id| id == own || found.get(&id) == Some(&Passing::All)) {
             reach.0.lock().is_unfit = false;
             continue;

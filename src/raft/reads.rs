@@ -1,6 +1,6 @@
 //! The leader makes sure that it still leads before it answers a read: by its lease, or else by one
-//! round of empty appends for all reads that wait (invariant L1). openraft's own confirmation fails
-//! beyond a round trip of 66 ms.
+//! round of empty appends for all reads that wait (invariant L1). openraft cannot confirm that,
+//! because the module `network` answers its heartbeats without waiting for the follower.
 //!
 //! It suffices that the master leads at one moment after the read has arrived, and has applied all
 //! that it has named to followers as committed. Every change that a client knew of before is then
@@ -14,6 +14,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::ids::{LogIndex, Term};
 use mooseng_core::{guard, mark, maybe, seam};
 use openraft::ServerState;
+use openraft::rt::WatchReceiver;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -31,7 +32,7 @@ impl Core {
     /// The vote and the members, while this node leads as far as it knows.
     pub(super) fn leadership(&self) -> Option<(Vote, Arc<Members>)> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let is_own = metrics.vote.committed && metrics.vote.leader_id.node_id == self.node.0;
         (metrics.state == ServerState::Leader && is_own)
             .then(|| (metrics.vote, metrics.membership_config.clone()))
@@ -51,8 +52,7 @@ impl Core {
     fn applied_in(&self, term: Term) -> Option<LogIndex> {
         let last = self.shared.lock().last?;
         let is_own = (last.leader_id.term, last.leader_id.node_id) == (term.0, self.node.0);
-        (is_own && !self.is_replaying() && !self.is_quarantined())
-            .then_some(LogIndex(last.index + 1))
+        (is_own && !self.is_quarantined()).then_some(LogIndex(last.index + 1))
     }
 
     /// Makes sure that this node still leads after this call began (invariant L1), and waits until
@@ -130,8 +130,7 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Reader>) {
         maybe!(readers.len() > 1, "raft: reads confirmed together");
         let core = &core;
         rounds.push(async move {
-            // openraft's own confirmation allows one heartbeat interval, which a far majority
-            // always misses.
+            // A far majority needs longer than a heartbeat interval.
             let limits = &core.limits;
             let deadline = if guard!(READ_CONFIRMATION_TIMES_OUT, true) {
                 limits.promise()

@@ -9,20 +9,21 @@ use super::core::Core;
 use super::machine::{Shared, SnapshotBody, checkpoint_meta, describe};
 use super::pace::{HUNG_SYNC, SLOW_SYNC};
 use super::types::{
-    Entry, LogId, Members, Types, Vote, entry_from_bytes, id_to_pb, membership_from_pb,
-    opt_id_from_pb, vote_from_pb, vote_to_pb,
+    Entry, LogId, Members, Raft, Snapshot, Types, Vote, entry_from_bytes, id_to_pb,
+    membership_from_pb, opt_id_from_pb, vote_from_pb, vote_to_pb,
 };
 use super::{ProposeError, clocks, members, rules};
 use bytes::Bytes;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::Uuid;
+use mooseng_core::pb::raft_append_reply::Result as Appended;
 use mooseng_core::seam::Mutex;
 use mooseng_core::{guard, mark, maybe, pb, seam, shrunk};
 use mooseng_tables::{Install, TableError};
 use mooseng_wire::{Call, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
 use openraft::entry::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
-use openraft::{Raft, Snapshot};
+use openraft::raft::{AppendEntriesRequest, AppendError};
+use openraft::rt::WatchReceiver;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{MutexGuard, oneshot};
@@ -155,7 +156,7 @@ impl Core {
             );
             return Err(Refusal::new(RefusalCode::WrongNode, why));
         }
-        let members = self.raft.metrics().borrow().membership_config.clone();
+        let members = self.membership();
         let from = peer.identity.node;
         let known = members.membership().get_node(&from).map(|member| member.incarnation);
         let same_directory =
@@ -190,11 +191,10 @@ impl Core {
             return Ok(Outgoing::new::<calls::RaftPreVote>(&reply));
         }
         let vote = vote_from_pb(&request.vote).map_err(bad)?;
-        if !self.may_vote(vote) {
+        if !self.may_vote() {
             return Err(Refusal::new(RefusalCode::Busy, "a quorum follows the current leader"));
         }
-        let _ballot = self.open_ballot();
-        let reply = self.raft.vote(VoteRequest { vote, last_log_id }).await.map_err(fatal)?;
+        let reply = self.vote(vote, last_log_id).await.map_err(fatal)?;
         if reply.vote_granted {
             self.peers.contact.note_vote(vote);
             self.peers.contact.hear();
@@ -221,30 +221,27 @@ impl Core {
         // the way (invariant L2).
         let contact = &self.peers.contact;
         contact.note_vote(rpc.vote);
-        if rpc.vote >= self.raft.metrics().borrow().vote {
+        if rpc.vote >= self.raft.metrics().borrow_watched().vote {
             contact.hear();
             contact.note_caller(request.process);
         }
-        let reply = if self.confirms_while_busy(&rpc, request.process) {
-            AppendEntriesResponse::PartialSuccess(None)
+        let (result, vote) = if self.confirms_while_busy(&rpc, request.process) {
+            (Appended::Partial, None)
         } else {
             self.admit(&rpc.entries, incoming.payload.len()).await?;
-            self.raft.append_entries(rpc).await.map_err(fatal)?
+            match self.raft.append_entries(rpc).await.map_err(fatal)? {
+                Ok(_) => (Appended::Success, None),
+                Err(AppendError::Conflict { .. }) => (Appended::Conflict, None),
+                Err(AppendError::HigherVote(vote)) => (Appended::HigherVote, Some(vote)),
+            }
         };
-        if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+        if result != Appended::HigherVote {
             contact.hear();
             self.clocks.note_median(request.median_ms);
         }
-        use pb::raft_append_reply::Result as R;
-        let (result, matched, vote) = match reply {
-            AppendEntriesResponse::Success => (R::Success, None, None),
-            AppendEntriesResponse::PartialSuccess(matched) => (R::Partial, matched, None),
-            AppendEntriesResponse::Conflict => (R::Conflict, None, None),
-            AppendEntriesResponse::HigherVote(vote) => (R::HigherVote, None, Some(vote)),
-        };
         Ok(Outgoing::new::<calls::RaftAppend>(&pb::RaftAppendReply {
             result: result.into(),
-            matched: matched.as_ref().map(id_to_pb),
+            matched: None,
             vote: vote.as_ref().map(vote_to_pb),
             clock_ms: clocks::wall_ms(),
             promise_ms: u32::try_from(self.limits.promise().as_millis()).unwrap_or(0),
@@ -317,6 +314,10 @@ impl Core {
             .ok_or_else(|| bad("the snapshot has no description".to_owned()))?;
         let last = opt_id_from_pb(&meta.last_log).map_err(bad)?;
         let last = last.ok_or_else(|| bad("the snapshot covers no log entry".to_owned()))?;
+        // A leader that was deposed may have got its tables from a later one. openraft would panic.
+        if last.leader_id > vote.leader_id {
+            return Err(bad("the snapshot is of a later term than its sender".to_owned()));
+        }
         let members = meta.membership.as_ref().map(membership_from_pb).transpose();
         let members = members.map_err(bad)?.unwrap_or_default();
         let mut receiving = self.turn(&meta.id, request.offset).await;
@@ -456,7 +457,7 @@ impl Core {
     /// with a shorter log would not be elected, and its election would only depose the leader.
     fn check_candidacy(&self, caller: u64, term: u64, last: Option<u64>) -> Result<(), Refusal> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         if metrics.current_term != term || metrics.current_leader != Some(caller) {
             return Err(Refusal::new(RefusalCode::StaleTerm, "the caller is not the leader"));
         }
@@ -560,7 +561,7 @@ fn entries(
 /// Makes a complete snapshot durable, and only then passes it to openraft. After an error during
 /// the installation openraft would end the node, even if the disk was full only for a moment.
 async fn install_received(
-    raft: Raft<Types>,
+    raft: Raft,
     shared: Arc<Shared>,
     vote: Vote,
     (last, members): (LogId, Members),
@@ -570,7 +571,7 @@ async fn install_received(
     let meta = checkpoint_meta(&last, &members, state_hash);
     let written = shared.work.run(move || install.write(meta)).await.ok_or_else(stopping)?;
     let received = Arc::new(Mutex::new(Some(written.map_err(|error| snapshot_refusal(&error))?)));
-    let snapshot = Box::new(SnapshotBody::Received(received.clone()));
+    let snapshot = SnapshotBody::Received(received.clone());
     let snapshot = Snapshot { meta: describe(last, members), snapshot };
     let installed = raft.install_full_snapshot(vote, snapshot).await;
     // Still there if openraft has rejected the snapshot. Dropping it removes a file.

@@ -2,18 +2,19 @@
 //! clock and random numbers of [`mooseng_core::seam`].
 
 use mooseng_core::seam::{self, Mono};
-use openraft::async_runtime::TokioOneShotSender;
+use openraft::AsyncRuntime;
+use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
+use std::convert::Infallible;
 use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// A time in openraft's configuration that switches its timeout off.
-pub const NO_DEADLINE_MS: u64 = 0;
-
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Runtime;
+/// A master uses only the associated functions, because it runs on a runtime of its own. openraft's
+/// test suites also make an instance.
+#[derive(Debug)]
+pub struct Runtime(TokioRuntime);
 
 /// A point on the node's monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,6 +23,16 @@ pub struct Moment(Mono);
 impl openraft::Instant for Moment {
     fn now() -> Moment {
         Moment(seam::now())
+    }
+
+    fn checked_add(&self, duration: Duration) -> Option<Moment> {
+        let nanos = u64::try_from(duration.as_nanos()).ok()?;
+        self.0.0.checked_add(nanos).map(|sum| Moment(Mono(sum)))
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Moment> {
+        let nanos = u64::try_from(duration.as_nanos()).ok()?;
+        self.0.0.checked_sub(nanos).map(|difference| Moment(Mono(difference)))
     }
 }
 
@@ -69,7 +80,7 @@ pub struct Elapsed;
 /// A future that must finish before a deadline.
 pub struct Timeout<F> {
     future: Pin<Box<F>>,
-    sleep: Option<Pin<Box<tokio::time::Sleep>>>,
+    sleep: Pin<Box<tokio::time::Sleep>>,
 }
 
 impl<F: Future> Future for Timeout<F> {
@@ -79,36 +90,30 @@ impl<F: Future> Future for Timeout<F> {
         if let Poll::Ready(value) = self.future.as_mut().poll(cx) {
             return Poll::Ready(Ok(value));
         }
-        let Some(sleep) = &mut self.sleep else { return Poll::Pending };
-        sleep.as_mut().poll(cx).map(|()| Err(Elapsed))
+        self.sleep.as_mut().poll(cx).map(|()| Err(Elapsed))
     }
 }
 
 /// Random numbers for election timeouts.
 pub struct SeamRng;
 
-impl rand_core::RngCore for SeamRng {
-    fn next_u32(&mut self) -> u32 {
-        seam::rng::random_u64() as u32
+impl rand_core::TryRng for SeamRng {
+    type Error = Infallible;
+
+    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+        Ok(seam::rng::random_u64() as u32)
     }
 
-    fn next_u64(&mut self) -> u64 {
-        seam::rng::random_u64()
+    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+        Ok(seam::rng::random_u64())
     }
 
-    fn fill_bytes(&mut self, dest: &mut [u8]) {
-        for piece in dest.chunks_mut(8) {
-            piece.copy_from_slice(&seam::rng::random_u64().to_le_bytes()[..piece.len()]);
-        }
-    }
-
-    fn try_fill_bytes(&mut self, dest: &mut [u8]) -> Result<(), rand_core::Error> {
-        self.fill_bytes(dest);
-        Ok(())
+    fn try_fill_bytes(&mut self, dest: &mut [u8]) -> Result<(), Infallible> {
+        rand_core::utils::fill_bytes_via_next_word(dest, || self.try_next_u64())
     }
 }
 
-impl openraft::AsyncRuntime for Runtime {
+impl AsyncRuntime for Runtime {
     type JoinError = tokio::task::JoinError;
     type JoinHandle<T: Send + 'static> = tokio::task::JoinHandle<T>;
     type Sleep = tokio::time::Sleep;
@@ -116,9 +121,11 @@ impl openraft::AsyncRuntime for Runtime {
     type TimeoutError = Elapsed;
     type Timeout<R, T: Future<Output = R> + Send> = Timeout<T>;
     type ThreadLocalRng = SeamRng;
-    type OneshotSender<T: Send> = TokioOneShotSender<T>;
-    type OneshotReceiver<T: Send> = tokio::sync::oneshot::Receiver<T>;
-    type OneshotReceiverError = tokio::sync::oneshot::error::RecvError;
+    // tokio's channels and locks need no runtime, so simulations use them too.
+    type Mpsc = TokioMpsc;
+    type Watch = TokioWatch;
+    type Oneshot = TokioOneshot;
+    type Mutex<T: Send + 'static> = TokioMutex<T>;
 
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
     where
@@ -136,21 +143,18 @@ impl openraft::AsyncRuntime for Runtime {
         tokio::time::sleep(seam::now().until(deadline.0))
     }
 
-    /// [`NO_DEADLINE_MS`] stands for no deadline.
     fn timeout<R, F: Future<Output = R> + Send>(
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        let has_deadline = duration != Duration::from_millis(NO_DEADLINE_MS);
-        let sleep = has_deadline.then(|| Box::pin(tokio::time::sleep(duration)));
-        Timeout { future: Box::pin(future), sleep }
+        Timeout { future: Box::pin(future), sleep: Box::pin(Self::sleep(duration)) }
     }
 
     fn timeout_at<R, F: Future<Output = R> + Send>(
         deadline: Moment,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Timeout { future: Box::pin(future), sleep: Some(Box::pin(Self::sleep_until(deadline))) }
+        Timeout { future: Box::pin(future), sleep: Box::pin(Self::sleep_until(deadline)) }
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {
@@ -161,8 +165,11 @@ impl openraft::AsyncRuntime for Runtime {
         SeamRng
     }
 
-    fn oneshot<T: Send>() -> (Self::OneshotSender<T>, Self::OneshotReceiver<T>) {
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        (TokioOneShotSender(sender), receiver)
+    fn new(threads: usize) -> Runtime {
+        Runtime(TokioRuntime::new(threads))
+    }
+
+    fn block_on<F: Future<Output = T>, T>(&mut self, future: F) -> T {
+        self.0.block_on(future)
     }
 }

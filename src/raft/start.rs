@@ -3,8 +3,7 @@
 use super::log::Log;
 use super::machine::{Applier, Shared};
 use super::quarantine::{self, Suspicion};
-use super::runtime::NO_DEADLINE_MS;
-use super::types::{self, Master};
+use super::types::{Master, Membership, Raft};
 use super::{RaftConfig, StartError, TABLES, rebuild};
 use mooseng_core::ids::{LogIndex, NodeId, Term};
 use mooseng_core::{guard, mark, pb, seam};
@@ -12,7 +11,7 @@ use mooseng_namespace::Namespace;
 use mooseng_tables::Db;
 use mooseng_wal::Wal;
 use mooseng_wire::Pool;
-use openraft::{Config, Membership, SnapshotPolicy};
+use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -139,10 +138,7 @@ fn check_log_not_rolled_back(
 
 /// Invariant B4: this must be the directory with which this node joined the group. A single voter
 /// may have got a new superblock, because no other master can give it back its state.
-pub async fn check_membership(
-    config: &RaftConfig,
-    raft: &openraft::Raft<types::Types>,
-) -> Result<(), StartError> {
+pub async fn check_membership(config: &RaftConfig, raft: &Raft) -> Result<(), StartError> {
     let node = config.node.0;
     let incarnation = config.incarnation;
     // openraft's metrics show no members until its core runs, so the core is asked.
@@ -163,29 +159,13 @@ pub async fn check_membership(
 }
 
 /// The last membership in the tables or the log.
-pub async fn last_members(
-    log: &Log,
-    shared: &Arc<Shared>,
-) -> Result<Membership<u64, Master>, StartError> {
+pub async fn last_members(log: &Log, shared: &Arc<Shared>) -> Result<Membership, StartError> {
     let mut log = log.clone();
     let mut applier =
         Applier { shared: shared.clone(), log: log.clone(), rehearsal: Default::default() };
     let members = openraft::StorageHelper::new(&mut log, &mut applier).get_membership().await;
     let members = members.map_err(|error| start_error(shared, error.to_string()))?;
     Ok(members.effective().membership().clone())
-}
-
-/// Whether this node led a group with other masters when it stopped. It must not go on in that term
-/// (invariant C1): its last entry may have been cut off as a torn tail, although it had rotted and
-/// others have it.
-pub async fn has_led_others(
-    config: &RaftConfig,
-    log: &Log,
-    shared: &Arc<Shared>,
-) -> Result<bool, StartError> {
-    let vote = log.with_wal(|wal| wal.vote());
-    let has_led = vote.is_some_and(|vote| vote.committed && vote.node == config.node);
-    Ok(has_led && last_members(log, shared).await?.nodes().count() > 1)
 }
 
 /// The error for a node whose openraft did not start because of `why`. Damage to the tables, if
@@ -196,10 +176,7 @@ pub fn start_error(shared: &Shared, why: String) -> StartError {
 }
 
 /// Creates a group with this node as its only member, if that is configured and the log is empty.
-pub async fn create_group(
-    config: &RaftConfig,
-    raft: &openraft::Raft<types::Types>,
-) -> Result<(), StartError> {
+pub async fn create_group(config: &RaftConfig, raft: &Raft) -> Result<(), StartError> {
     let failed = |e: &dyn std::fmt::Display| StartError::Raft(e.to_string());
     if !config.bootstrap || raft.is_initialized().await.map_err(|e| failed(&e))? {
         return Ok(());
@@ -213,26 +190,24 @@ pub fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
     let limits = &config.limits;
     let ms =
         |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let validated = Config {
+    let promise_ms = ms(limits.promise());
+    let openraft = Config {
         cluster_name: config.cluster.to_string(),
-        // openraft sends heartbeats only every one and a half intervals, when it checks its timers.
-        heartbeat_interval: (ms(limits.heartbeat) * 2 / 3).max(1),
+        // openraft accepts entries only for the time of a promise after its last heartbeat.
+        heartbeat_interval: ms(limits.heartbeat).min(promise_ms / 2).max(1),
+        // The module `elections` decides when a master stands, and when a removed leader resigns.
         enable_elect: false,
-        election_timeout_min: ms(limits.promise()).saturating_sub(1),
+        enable_leader_restore: Some(false),
+        removed_leader_step_down: StepDownPolicy::Never,
+        election_timeout_min: promise_ms.saturating_sub(1),
         // For so long after a leader's call openraft refuses votes.
-        election_timeout_max: ms(limits.promise()),
-        install_snapshot_timeout: ms(limits.append_deadline),
+        election_timeout_max: promise_ms,
         max_payload_entries: 256,
         snapshot_policy: SnapshotPolicy::Never,
         // openraft must never purge the log by itself, because the module `purge` decides that.
         max_in_snapshot_log_to_keep: u64::MAX,
         purge_batch_size: 1,
         ..Config::default()
-    }
-    .validate()
-    .map_err(|e| StartError::Raft(e.to_string()))?;
-
-    // Without its timer openraft uses this time only as the deadline of a vote, and demands that it
-    // is shorter than a promise. Slow disks need longer, so the call has a deadline of its own.
-    Ok(Config { election_timeout_min: NO_DEADLINE_MS, ..validated })
+    };
+    openraft.validate().map_err(|error| StartError::Raft(error.to_string()))
 }

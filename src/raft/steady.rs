@@ -58,8 +58,7 @@ impl Core {
             };
             // The next access that reports an error of the tables ends this master.
             let row = view.get::<Counters>(&0).ok().flatten().unwrap_or_default();
-            let is_current =
-                last.is_some_and(|id| id.leader_id.term == term.0) && !self.is_replaying();
+            let is_current = last.is_some_and(|id| id.leader_id.term == term.0);
             let from_ns = if row.time_ns == 0 { wall_ns } else { row.time_ns };
             let jumped_ns = if guard!(NEXT_LEADER_TRUSTS_JUMP, true) { row.jumped_ns } else { 0 };
             let last = Time { wall_ns: from_ns, skew_ns: row.skew_ns, jumped_ns };

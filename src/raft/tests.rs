@@ -5,6 +5,8 @@ use mooseng_core::pb::proposal::Kind;
 use mooseng_core::seam::real::RealDisk;
 use mooseng_core::seam::testing::eventually;
 use mooseng_wire::{Handler, Identity, Role, Server};
+use openraft::EntryPayload;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -286,6 +288,30 @@ async fn join_group(first: &Running, place: &mut Place) -> Running {
     assert_eq!(cluster, CLUSTER);
     place.node = node.0;
     place.start(false).await.expect("starts")
+}
+
+/// A leader of version 0.5.0 adds a voter in two steps, and may end between them.
+#[tokio::test]
+async fn the_leader_completes_a_change_between_two_sets_of_voters() {
+    let first_home = place("joint", 1, Limits::tiny());
+    let first = found(&first_home).await;
+    first.node.propose(register(&first_home)).await.expect("registered");
+    let second = join_group(&first, &mut place("joint", 2, Limits::tiny())).await;
+    let core = &first.node.core;
+    let is_settled = || core.voters() == 2 && core.applied() >= core.members_since();
+    eventually("there are two voters", is_settled).await;
+
+    let nodes = core.membership().nodes().map(|(id, master)| (*id, master.clone())).collect();
+    let voters = vec![BTreeSet::from([1]), BTreeSet::from([1, 2])];
+    let joint = types::Membership::new::<BTreeMap<_, _>>(voters, nodes).expect("both are members");
+    let appended = core.raft.append_membership(joint, EntryPayload::Blank, []).await;
+    let index = appended.expect("appended").log_id.index + 1;
+
+    eventually("the change is complete", || core.members_since().0 > index).await;
+    assert!(!core.is_between_memberships());
+    assert_eq!(core.voters(), 2);
+    second.stop().await;
+    first.stop().await;
 }
 
 #[tokio::test]

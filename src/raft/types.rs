@@ -3,38 +3,40 @@
 //! openraft counts log entries from 0. Everywhere else the first entry has index 1, so that 0 can
 //! mean "none".
 
-use super::machine::SnapshotBody;
+use super::machine::{Applier, SnapshotBody};
 use super::runtime::Runtime;
 use bytes::Bytes;
 use mooseng_core::ids::{LogIndex, NodeId, Term, Uuid};
 use mooseng_core::pb;
 use openraft::entry::EntryPayload;
-use openraft::raft::responder::OneshotResponder;
-use openraft::{CommittedLeaderId, LeaderId, Membership, StoredMembership};
+use openraft::impls::OneshotResponder;
+use openraft::type_config::alias;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-/// openraft's type parameters.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Types;
+openraft::declare_raft_types!(
+    /// openraft's type parameters.
+    pub Types:
+        D = LogCommand,
+        R = Vec<pb::Outcome>,
+        NodeId = u64,
+        Node = Master,
+        Responder<T> = OneshotResponder<Self, T>,
+        AsyncRuntime = Runtime,
+);
 
-impl openraft::RaftTypeConfig for Types {
-    type D = LogCommand;
-    type R = Vec<pb::Outcome>;
-    type NodeId = u64;
-    type Node = Master;
-    type Entry = openraft::Entry<Types>;
-    type SnapshotData = SnapshotBody;
-    type AsyncRuntime = Runtime;
-    type Responder = OneshotResponder<Types>;
-}
-
-pub type LogId = openraft::LogId<u64>;
-pub type Vote = openraft::Vote<u64>;
-pub type Entry = openraft::Entry<Types>;
-pub type Members = StoredMembership<u64, Master>;
+pub type Raft = openraft::Raft<Types, Applier>;
+pub type LogId = alias::LogIdOf<Types>;
+pub type Vote = alias::VoteOf<Types>;
+pub type Entry = alias::EntryOf<Types>;
+pub type Membership = openraft::Membership<u64, Master>;
+/// A membership, with the id of the log entry that set it.
+pub type Members = alias::StoredMembershipOf<Types>;
+pub type Snapshot = alias::SnapshotOf<Types, SnapshotBody>;
+pub type SnapshotMeta = alias::SnapshotMetaOf<Types>;
+type LeaderId = alias::LeaderIdOf<Types>;
 
 /// A member of the group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,12 +45,6 @@ pub struct Master {
     pub address: String,
     /// Incarnation of its data directory. The others refuse another incarnation under its id.
     pub incarnation: Uuid,
-}
-
-impl Default for Master {
-    fn default() -> Master {
-        Master { address: String::new(), incarnation: Uuid([0; 16]) }
-    }
 }
 
 // The first byte of an encoded entry tells its kind. Part of the disk format and of the protocol.
@@ -76,12 +72,18 @@ impl LogCommand {
 
 impl fmt::Debug for LogCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl fmt::Display for LogCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} proposals, {} bytes", self.command.proposals.len(), self.tagged.len())
     }
 }
 
 /// The payload of an entry as it is stored and sent.
-pub fn entry_bytes(payload: &EntryPayload<Types>) -> Bytes {
+pub fn entry_bytes(payload: &EntryPayload<LogCommand, Membership>) -> Bytes {
     match payload {
         EntryPayload::Blank => Bytes::from_static(&[TAG_BLANK]),
         EntryPayload::Normal(command) => command.tagged.clone(),
@@ -119,7 +121,7 @@ pub fn vote_to_wal(vote: &Vote) -> mooseng_wal::Vote {
 }
 
 pub fn vote_from_wal(vote: mooseng_wal::Vote) -> Vote {
-    let leader_id = LeaderId::new(vote.term.0, vote.node.0);
+    let leader_id = LeaderId { term: vote.term.0, node_id: vote.node.0 };
     Vote { leader_id, committed: vote.committed }
 }
 
@@ -132,7 +134,7 @@ pub fn id_to_wal(id: &LogId) -> mooseng_wal::LogId {
 }
 
 pub fn id_from_wal(id: mooseng_wal::LogId) -> LogId {
-    LogId::new(CommittedLeaderId::new(id.term.0, id.node.0), id.index.0.saturating_sub(1))
+    LogId::new(LeaderId { term: id.term.0, node_id: id.node.0 }, id.index.0.saturating_sub(1))
 }
 
 pub fn vote_to_pb(vote: &Vote) -> pb::RaftVote {
@@ -145,7 +147,7 @@ pub fn vote_to_pb(vote: &Vote) -> pb::RaftVote {
 
 pub fn vote_from_pb(vote: &Option<pb::RaftVote>) -> Result<Vote, String> {
     let vote = vote.as_ref().ok_or("a vote is missing")?;
-    let leader_id = LeaderId::new(vote.term, vote.node);
+    let leader_id = LeaderId { term: vote.term, node_id: vote.node };
     Ok(Vote { leader_id, committed: vote.committed })
 }
 
@@ -156,17 +158,14 @@ pub fn id_to_pb(id: &LogId) -> pb::RaftLogId {
 
 pub fn id_from_pb(id: &pb::RaftLogId) -> Result<LogId, String> {
     let index = id.index.checked_sub(1).ok_or("a log id has index 0")?;
-    Ok(LogId::new(CommittedLeaderId::new(id.term, id.node), index))
+    Ok(LogId::new(LeaderId { term: id.term, node_id: id.node }, index))
 }
 
 pub fn opt_id_from_pb(id: &Option<pb::RaftLogId>) -> Result<Option<LogId>, String> {
     id.as_ref().map(id_from_pb).transpose()
 }
 
-fn membership_to_pb(
-    membership: &Membership<u64, Master>,
-    log_id: Option<&LogId>,
-) -> pb::RaftMembership {
+fn membership_to_pb(membership: &Membership, log_id: Option<&LogId>) -> pb::RaftMembership {
     let configs = membership.get_joint_config().iter();
     let nodes = membership.nodes().map(|(id, master)| pb::RaftNode {
         id: *id,
@@ -196,10 +195,6 @@ pub fn membership_from_pb(message: &pb::RaftMembership) -> Result<Members, Strin
     }
     let configs: Vec<BTreeSet<u64>> =
         message.configs.iter().map(|config| config.voters.iter().copied().collect()).collect();
-    // `Membership::new` would make up a member without an address for such a voter.
-    if configs.iter().flatten().any(|voter| !nodes.contains_key(voter)) {
-        return Err("a voter is not a member".to_owned());
-    }
-    let log_id = opt_id_from_pb(&message.log_id)?;
-    Ok(StoredMembership::new(log_id, Membership::new(configs, nodes)))
+    let membership = Membership::new(configs, nodes).map_err(|error| error.to_string())?;
+    Ok(Members::new(opt_id_from_pb(&message.log_id)?, membership))
 }

@@ -23,10 +23,10 @@ use tracing_subscriber::{Layer, Registry, fmt, reload};
 
 /// MooseNG logs from level info on, other crates only errors. fuser logs nothing: it would log an
 /// error whenever the kernel no longer waits for an answer, for example after a signal. It returns
-/// the errors that end a mount. openraft's replication would log one for each append to a far
-/// master, and s3s for each missing key.
-const DEFAULT_LEVEL: &str =
-    "info,openraft=error,openraft::replication=off,fuser=off,s3s=off,h2=error,tonic=error";
+/// the errors that end a mount. openraft would log one for each failed Raft snapshot and each
+/// membership change that must wait, and s3s for each missing key.
+const DEFAULT_LEVEL: &str = "info,openraft=error,openraft::replication=off,openraft::raft::api=off,\
+    fuser=off,s3s=off,h2=error,tonic=error";
 /// The socket of syslog, which the journal serves too.
 const SYSLOG: &str = "/dev/log";
 

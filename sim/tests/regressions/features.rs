@@ -37,7 +37,7 @@ pub const ALL: &[Regression] = regressions! {
     a_lost_region_brings_its_disks_into_a_restore in lost_region:
         Bug("LOST_SERVER_KEEPS_ADDRESS");
     a_snapshot_waits_for_mounts_after_an_only_master_has_started in snapshot_after_a_start:
-        Bug("DROPPED_FLUSH_COUNTS");
+        Arranged;
     an_unfinished_replica_leaves_a_moved_disk in moved_half_replica:
         Bug("MOVED_HALF_REPLICA_STAYS");
     a_lost_piece_of_a_snapshot_keeps_no_leader_waiting in far_snapshot:

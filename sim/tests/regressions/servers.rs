@@ -4,7 +4,7 @@ use super::Regression;
 
 pub const ALL: &[Regression] = regressions! {
     a_leader_whose_last_entry_has_rotted_does_not_go_on_in_its_term in rotten_last_entry:
-        Bug("RESTARTED_LEADER_KEEPS_TERM");
+        Arranged;
     an_old_copy_of_the_leader_does_not_vote in cloned_leader:
         Bug("OLD_COPY_OF_LEADER_ACCEPTED");
     the_original_of_an_old_copy_may_lead_again in cloned_leader:
@@ -61,8 +61,10 @@ pub const ALL: &[Regression] = regressions! {
         Bug("INVITATION_OUTLASTS_OUTAGE");
     two_shards_on_a_server_part_although_their_kind_of_disk_is_scarce in moved_fast_disks:
         Bug("SCARCE_KIND_KEEPS_SHARDS_TOGETHER");
-    a_removed_leader_changes_no_members in removed_leader:
-        Bug("REMOVED_LEADER_CHANGES_MEMBERS");
+    a_change_that_waits_behind_the_leaders_removal_succeeds in removed_leader:
+        Arranged;
+    a_leader_that_restarts_during_its_removal_completes_it in leaving_leader_restarts:
+        Bug("LEAVING_LEADER_NEVER_STANDS");
     a_leader_stays_when_all_disks_slow_down in disks_slow_in_turn:
         Bug("LEADER_YIELDS_TO_SLOWING_DISK");
     a_resting_master_hands_over_for_a_new_fault in fault_during_rest:

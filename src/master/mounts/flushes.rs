@@ -101,7 +101,6 @@ async fn wait_for_flushes(
     let term = shared.raft.term();
     let ticket = shared.watches.flush_ticket();
     let until = seam::now() + patience;
-    let mut asked = BTreeSet::new();
     let mut silent = Mounts::new();
 
     loop {
@@ -113,11 +112,8 @@ async fn wait_for_flushes(
                 }
                 Progress::Waiting | Progress::Overdue => {}
                 Progress::Unasked => {
-                    // An only master that has restarted keeps its term, and drops the requests at its
-                    // first entry.
-                    let may_ask = asked.insert(session) || guard!(DROPPED_FLUSH_COUNTS, true);
                     let row = shared.raft.view().get::<Sessions>(&session);
-                    if may_ask && row.map_err(shared.stops())?.is_some_and(|row| !row.ended) {
+                    if row.map_err(shared.stops())?.is_some_and(|row| !row.ended) {
                         shared.watches.ask_flush(session);
                     } else {
                         waiting.remove(&session);

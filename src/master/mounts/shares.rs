@@ -156,7 +156,7 @@ fn dirs_of(result: &pb::OpResult) -> impl Iterator<Item = &Attr> {
 
 impl Shares {
     /// Forgets everything if `term` is a later one. Generations begin at a random number, because a
-    /// master that restarts may lead in its old term again.
+    /// master that is restored from a copy of its directory may lead in an old term again.
     pub fn turn(&mut self, term: Term, now: Mono) {
         if self.term < term {
             let index = self.index;

@@ -477,14 +477,39 @@ impl Witness {
         }
 
         for (name, _) in struck {
-            let view = self.node(name).view();
-            if view.hash_of_rows().ok() != Some(view.hash()) {
-                violation(
-                    Oracle::StateAgreement,
-                    format!("{name} has wrong rows after its repair"),
-                );
-            }
+            self.has_sound_rows(name);
             self.hears_of("master_repaired").await;
+        }
+    }
+
+    /// O4: rots the rows of the fillers once they are in this master's table file. No call reads them,
+    /// so only the scrub can find that.
+    pub async fn rot_cold_rows(&self, victim: &str) {
+        let disk = &self.world.disks(victim)[0];
+        let has_fillers = || {
+            let file = disk.written(TABLES).filter(|file| has_filler(file));
+            file.map(drop).ok_or(format!("{victim} has not written the fillers"))
+        };
+        self.works_until(CONVERGED, has_fillers).await;
+        // The checkpoints that are still due would read them too.
+        sleep(self.world.limits().scrub_period).await;
+
+        let node = self.node(victim);
+        let before = node.report().repairs;
+        self.damage(GreyFault::RottenTables, victim, true);
+        let repaired = || match node.report().repairs > before {
+            true => Ok(()),
+            false => Err(format!("{victim} has not repaired its rotten rows")),
+        };
+        within("ms until a scrub had found rot", CONVERGED, trace::now_ns(), repaired).await;
+        self.has_sound_rows(victim);
+        stats::count(SURVIVED);
+    }
+
+    fn has_sound_rows(&self, name: &str) {
+        let view = self.node(name).view();
+        if view.hash_of_rows().ok() != Some(view.hash()) {
+            violation(Oracle::StateAgreement, format!("{name} has wrong rows after its repair"));
         }
     }
 
@@ -521,9 +546,8 @@ impl Witness {
                 const FIRST_DATA_BLOCK: usize = 5;
                 let disk = &self.world.disks(name)[0];
                 let Some(file) = disk.written(TABLES) else { return false };
-                let is_filler = |block: &[u8]| block.windows(64).any(|run| run == [FILLING; 64]);
                 let blocks = file.chunks(BLOCK).enumerate().skip(FIRST_DATA_BLOCK);
-                let rotting = Vec::from_iter(blocks.filter(|(_, it)| !is_cold || is_filler(it)));
+                let rotting = Vec::from_iter(blocks.filter(|(_, it)| !is_cold || has_filler(it)));
                 for (number, _) in &rotting {
                     disk.rot(TABLES, (number * BLOCK + 100) as u64, 1);
                 }
@@ -532,6 +556,10 @@ impl Witness {
         }
         true
     }
+}
+
+fn has_filler(bytes: &[u8]) -> bool {
+    bytes.windows(64).any(|run| run == [FILLING; 64])
 }
 
 fn filler(number: usize) -> String {

@@ -6290,7 +6290,7 @@ pub struct RaftAppendRequest {
     /// median of the masters' wall clocks, ms since 1970; 0 if the leader does not know it
     #[prost(uint64, tag = "8")]
     pub median_ms: u64,
-    /// random for each start of the leader, which may go on in its old term
+    /// random for each start of the leader
     #[prost(fixed64, tag = "9")]
     pub process: u64,
     #[prost(uint64, tag = "10")]

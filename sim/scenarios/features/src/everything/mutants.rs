@@ -136,8 +136,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a read of many extents starts again at each change of the file, and ends with EIO";
     LOST_SERVER_KEEPS_ADDRESS in [lost_region 20]:
         "after a restore the servers of a whole region cannot bring their disks back, although they are named as lost";
-    DROPPED_FLUSH_COUNTS in [snapshot_after_a_start 20]:
-        "a snapshot just after the start of an only master waits for no mount, and names none";
     MOVED_HALF_REPLICA_STAYS in [moved_half_replica 20]:
         "an unfinished replica stays on a disk that has moved";
     SHARDS_CONFUSED in [everything 40]:

@@ -42,8 +42,7 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed, 3)),
 };
 
-/// The same with one master, which is the only kind that goes on leading in its term after a
-/// restart.
+/// The same with one master, which leads again right after its restart.
 pub const ALONE: Scenario = Scenario {
     name: "only_master_restarts",
     about: "the only master is killed and comes back at once, while names change",

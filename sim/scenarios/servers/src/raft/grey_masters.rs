@@ -52,6 +52,14 @@ pub const FAULT_DURING_REST: Scenario = Scenario {
     ..SCENARIO
 };
 
+pub const COLD_ROT: Scenario = Scenario {
+    name: "cold_rot",
+    about: "rows rot in a master's table file that no call reads: its scrub finds and repairs that",
+    seeds: 2,
+    run: |seed| Box::pin(cold_rot(seed)),
+    ..SCENARIO
+};
+
 const FAULTS: usize = GreyFault::GENTLE.len() + GreyFault::HARSH.len();
 const CASES: u64 = FAULTS as u64 + 4;
 
@@ -150,6 +158,17 @@ async fn fault_during_rest(seed: u64) {
     sleep(day.world.limits().server_dead).await;
     day.hand_over(&leader).await;
     witness.strike(GreyFault::SlowLeader, &mut rng).await;
+}
+
+async fn cold_rot(seed: u64) {
+    let day = CalmDay::new(seed).masters(3).chunkservers(2).clocks_off_ms(0).begin().await;
+    let witness = Witness::add(&day.world, &day.cluster, 1).await;
+    witness.fill_tables().await;
+
+    let victim =
+        if seed.is_multiple_of(2) { day.leader().await } else { day.followers().remove(0) };
+    witness.rot_cold_rows(&victim).await;
+    day.cluster.converge(&day.world).await;
 }
 
 async fn short_visit(day: &Day, witness: &Witness) {

@@ -1,5 +1,6 @@
-//! Each change of the masters' membership takes two steps. While the cluster forms, the master that
-//! makes such a change gives up between the steps again and again, as if it had been killed.
+//! The replacement of a master takes two steps, and other changes of the membership one. While the
+//! cluster forms, and then while a wiped master rejoins, the leader gives such changes up again and
+//! again, as if it had been killed.
 //!
 //! Checked: the leader completes each change, so that one master of three may be lost afterwards
 //! (O7). Not checked: other faults meanwhile (`members_chaos`).
@@ -33,6 +34,16 @@ async fn run(seed: u64) {
     let Day { world, cluster, .. } = &day;
     plan::choose_point("raft: change of members given up", Ratio::one_in(2));
     day.form().await;
+    cluster.converge(world).await;
+    if plan::strikes(FaultClass::MasterWiped) {
+        let mut rng = world.rng("wiped");
+        let wiped = rng.pick(&world.names(Role::Master)).clone();
+        world.power_loss(&wiped);
+        world.empty_disk(&wiped, rng.u64());
+        world.restart(&wiped).await;
+        tokio::time::sleep(SOON).await;
+    }
+
     plan::healed();
     cluster.converge(world).await;
     let away = world.rng("away").pick(&world.names(Role::Master)).clone();

@@ -9,6 +9,7 @@ mod leader_cut_off;
 mod leader_lease;
 mod membership_half_changed;
 mod mutants;
+mod paused_leader;
 mod rejoined_master_lost;
 mod removed_master;
 mod rotten_at_start;
@@ -29,12 +30,14 @@ pub static SUBJECT: Subject = Subject {
         deposed_leader::SCENARIO,
         deposed_leader::ALONE,
         leader_cut_off::SCENARIO,
+        paused_leader::SCENARIO,
         founder_dies::SCENARIO,
         membership_half_changed::SCENARIO,
         rejoined_master_lost::SCENARIO,
         removed_master::SCENARIO,
         removed_master::TWO_AT_ONCE,
         removed_master::TWO_BESIDE_DEAD,
+        removed_master::INTERRUPTED,
         wrong_clock::SCENARIO,
         upgrade::SCENARIO,
         leader_lease::SCENARIO,
@@ -44,6 +47,7 @@ pub static SUBJECT: Subject = Subject {
         grey_masters::SCENARIO,
         grey_masters::DISKS_SLOW_IN_TURN,
         grey_masters::FAULT_DURING_REST,
+        grey_masters::COLD_ROT,
     ],
     planted: mutants::ALL,
     shares: &[failover::GAPS],

@@ -6,8 +6,6 @@ use mooseng_sim_world::scenario::Planted;
 pub(super) const ALL: &[Planted] = planted! {
     READ_BEFORE_LOG_APPLIED in [only_master_restarts 20]:
         "a restarted leader answers reads before it has applied its log";
-    REMOVED_LEADER_CHANGES_MEMBERS in [removed_leader 4]:
-        "a leader that has removed itself begins another change of the membership";
     REMOVAL_CHECKED_TOO_EARLY in [rival_removals 2]:
         "two removals of masters at once leave a group without a majority";
     WRONG_CLOCK_KEEPS_LEADING in [wrong_clock 0]:
@@ -24,8 +22,10 @@ pub(super) const ALL: &[Planted] = planted! {
         "a master stands for election without asking the others first";
     CHUNK_COUNTED_TWICE in [upgrade 3]:
         "a chunk that changes before the leader has had it counted counts twice";
-    RESTARTED_LEADER_KEEPS_TERM in [rotten_last_entry 4]:
-        "a restarted leader resumes its term, although it may have lost its last entry";
+    LEAVING_LEADER_NEVER_STANDS in [leaving_leader_restarts 2]:
+        "a leader that restarts during its own removal does not stand, although no other master can win";
+    PAUSED_LEADER_FAILS_PROPOSALS in [paused_leader 2]:
+        "a leader fails the proposals that arrive before its first heartbeat after a pause";
     CHOSEN_MASTER_STANDS_ONCE in [handovers 4]:
         "the target of a handover does not stand again when the followers' promises end";
     UNFIT_LEADER_KEEPS_LEADING in [grey_masters 2]:
@@ -64,7 +64,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "a repeated call waits for a commit that outlasts the caller's deadline";
     STATES_NOT_COMPARED in [grey_masters 5]:
         "a master does not compare its state hash with the others";
-    TABLES_NOT_SCRUBBED in [grey_masters 130]:
+    TABLES_NOT_SCRUBBED in [cold_rot 4]:
         "a master does not scrub its tables";
     CORRUPT_MASTER_KEEPS_LEADING in [grey_masters 39]:
         "a quarantined master stays the leader";

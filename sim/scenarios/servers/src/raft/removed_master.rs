@@ -43,6 +43,39 @@ pub const TWO_BESIDE_DEAD: Scenario = Scenario {
     ..SCENARIO
 };
 
+pub const INTERRUPTED: Scenario = Scenario {
+    name: "leaving_leader_restarts",
+    about: "the leader of two masters removes itself, and restarts before the other one hears of that",
+    seeds: 1,
+    must_count: &["masters removed"],
+    run: |seed| Box::pin(restart_during_own_removal(seed)),
+    ..SCENARIO
+};
+
+/// O7: the other master cannot be elected, because it needs the vote of one with a longer log. So the
+/// master that is leaving must lead once more.
+async fn restart_during_own_removal(seed: u64) {
+    let day = CalmDay::new(seed).masters(2).begin().await;
+    let Day { world, cluster, .. } = &day;
+    let name = day.leader().await;
+    let leader = cluster.get(&name).expect("the leader runs");
+    let number = leader.node();
+
+    world.hole(std::slice::from_ref(&name), &day.followers());
+    let remover = leader.clone();
+    let removal = world.run_on(&name, async move { remover.remove_master(number).await });
+    let _ = tokio::time::timeout(Duration::from_secs(5), removal).await;
+    let members = leader.members();
+    assert!(members.iter().all(|it| it.node != number), "the removal has not begun: {members:?}");
+    drop(leader);
+
+    world.kill(&name);
+    world.no_holes();
+    world.restart(&name).await;
+    is_removed(&day, number, 1).await;
+    cluster.has_quorum(world, LEADER).await;
+}
+
 /// O7: each removal alone leaves a majority, but both would not, so the later one is refused.
 async fn remove_two_beside_dead(seed: u64) {
     let day = CalmDay::new(seed).masters(4).begin().await;
@@ -69,7 +102,7 @@ async fn remove_two_beside_dead(seed: u64) {
     cluster.has_quorum(world, LEADER).await;
 }
 
-/// O7: the removed leader leaves the second change to its successor.
+/// O7: both masters leave, whether the removed leader or its successor makes the second change.
 async fn remove_two(seed: u64) {
     let day = CalmDay::new(seed).masters(5).begin().await;
     let Day { world, cluster, .. } = &day;
