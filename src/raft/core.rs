@@ -148,16 +148,15 @@ impl Core {
         self.voter_ids().into_iter().filter(|id| *id != self.node.0).collect()
     }
 
-    /// Whether a change of the membership is under way. Until it ends, a commit needs a majority of
-    /// the old voters and one of the new voters.
+    /// Whether the membership is joint, as while one of three voters is replaced. A commit then needs a
+    /// majority of the old voters and one of the new voters.
     pub fn is_between_memberships(&self) -> bool {
         let config = self.membership();
         config.membership().get_joint_config().len() > 1
     }
 
-    /// Least number of masters that must store an entry before it is committed. During a change of
-    /// the membership an entry needs a majority of the old voters and one of the new voters, so
-    /// this is the larger of the two.
+    /// Least number of masters that must store an entry before it is committed. For a joint
+    /// membership this is the larger of the two majorities.
     pub fn quorum(&self) -> usize {
         let config = self.membership();
         let majorities = config.membership().get_joint_config().iter().map(|set| set.len() / 2 + 1);

@@ -172,9 +172,14 @@ async fn campaign(core: &Core) {
     }
 }
 
-/// The only voter needs no other vote. It stands unless it is still writing its own.
+/// The only voter needs no other vote. It stands unless it is still writing its own, or owes a promise
+/// to a leader that has just removed itself (invariant L1).
 async fn stand_alone(core: &Core) {
-    if core.raft.metrics().borrow_watched().state == openraft::ServerState::Follower {
+    let has_followed = core.log.vote().is_some_and(|vote| vote.leader_id.node_id != core.node.0);
+    let is_bound = has_followed && core.peers.contact.silence() <= core.limits.promise();
+    let is_follower = core.raft.metrics().borrow_watched().state == openraft::ServerState::Follower;
+
+    if is_follower && !guard!(LAST_VOTER_BREAKS_PROMISE, is_bound) {
         core.stand().await;
     }
 }

@@ -482,8 +482,7 @@ impl RaftLogStorage<Types> for Log {
         self.state().truncate(last_kept.next_index()).map_err(io::Error::other)
     }
 
-    /// Waits until a durable checkpoint covers the entries, and only then removes them. openraft
-    /// does not wait: it calls this as soon as it has passed a snapshot to the state machine.
+    /// Waits until a durable checkpoint covers the entries, and only then removes them.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let needed = upto.index + 1;
         let reached = self

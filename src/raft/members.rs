@@ -270,6 +270,12 @@ async fn change_checked<
         let _alone = core.changing.lock().await;
         let mut backoff = Backoff::constant(core.limits.heartbeat);
         loop {
+            // A leader that has removed itself resigns at its next heartbeat. openraft would accept a
+            // change until then, whose outcome this master might never learn.
+            if core.membership().get_node(&core.node.0).is_none() {
+                return Err(core.not_leader());
+            }
+
             check().await?;
             match begin().await {
                 Ok(_) => return Ok(()),
@@ -379,11 +385,11 @@ fn voters_with(core: &Core, node: NodeId) -> BTreeSet<u64> {
     voters.filter(stays).chain([node.0]).collect()
 }
 
-/// Whether a change of the membership was interrupted after the first of two steps, which the
-/// replacement of a voter needs. A leader of version 0.5.0 takes two for each change of the voters.
-/// openraft takes the second step only while the caller that began the change waits for it, and
-/// that caller may have ended or given up. Until the second step every commit needs a majority of
-/// the old voters and one of the new voters.
+/// Whether a change of the membership was interrupted after the first of two steps, which it needs
+/// unless each old majority overlaps each new one. A leader of version 0.5.0 takes two for each change
+/// of the voters. openraft takes the second step only while the caller that began the change waits for
+/// it, and that caller may have ended or given up. Until the second step every commit needs a majority
+/// of the old voters and one of the new voters.
 fn is_half_changed(core: &Core) -> bool {
     core.is_leader() && core.changing.try_lock().is_ok() && core.is_between_memberships()
 }

@@ -119,7 +119,7 @@ async fn write(
         let result = outcome(&core, term, written).await;
         let is_turned_away = matches!(&result, Some(Err(error)) if is_lease_expired(error));
         if guard!(PAUSED_LEADER_FAILS_PROPOSALS, is_turned_away) {
-            return queue_again(&core, &command.proposals, answers).await;
+            return queue_again(&core, &command, answers).await;
         }
 
         let took_ms = seam::now().since(began).as_millis() as u64;
@@ -139,13 +139,17 @@ pub fn is_lease_expired(error: &ClientWriteError<Types>) -> bool {
 }
 
 /// Queues the proposals of such an entry again, after a heartbeat.
-async fn queue_again(core: &Core, proposals: &[pb::Proposal], answers: Vec<Answer>) {
+async fn queue_again(core: &Core, command: &pb::Command, answers: Vec<Answer>) {
     mark!("raft: proposals wait for a heartbeat");
+    if guard!(REFUSED_ENTRY_LOSES_SET_BACK, command.is_set_back) {
+        core.repeat_set_back();
+    }
+
     // An error means that openraft's core has ended, which `core::watch` reports.
     let _ = core.raft.trigger().heartbeat().await;
     tokio::time::sleep(core.limits.heartbeat / 10).await;
 
-    for (proposal, answer) in proposals.iter().cloned().zip(answers) {
+    for (proposal, answer) in command.proposals.iter().cloned().zip(answers) {
         if let Err(refused) = core.proposals.try_send(Waiting { proposal, answer }) {
             let _ = refused.into_inner().answer.send(Err(ProposeError::Busy));
         }

@@ -202,6 +202,8 @@ pub fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
         election_timeout_min: promise_ms.saturating_sub(1),
         // For so long after a leader's call openraft refuses votes.
         election_timeout_max: promise_ms,
+        // Otherwise an entry would leave for the followers only after the sync of the next one.
+        broadcast_submitted_on_append: Some(true),
         max_payload_entries: 256,
         snapshot_policy: SnapshotPolicy::Never,
         // openraft must never purge the log by itself, because the module `purge` decides that.

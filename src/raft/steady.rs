@@ -89,4 +89,10 @@ impl Core {
         *stamped_ns = if is_set_back { time.wall_ns } else { time.wall_ns.max(*stamped_ns) };
         (time, is_set_back)
     }
+
+    /// The command that said that the clock was set back has not entered the log, so the next one must
+    /// say it.
+    pub(super) fn repeat_set_back(&self) {
+        self.steady.lock().stamped_ns = u64::MAX;
+    }
 }

@@ -65,6 +65,8 @@ pub const ALL: &[Regression] = regressions! {
         Arranged;
     a_leader_that_restarts_during_its_removal_completes_it in leaving_leader_restarts:
         Bug("LEAVING_LEADER_NEVER_STANDS");
+    the_last_voter_keeps_its_promise_to_a_removed_leader in last_voter:
+        Bug("LAST_VOTER_BREAKS_PROMISE");
     a_leader_stays_when_all_disks_slow_down in disks_slow_in_turn:
         Bug("LEADER_YIELDS_TO_SLOWING_DISK");
     a_resting_master_hands_over_for_a_new_fault in fault_during_rest:

@@ -1,4 +1,4 @@
-//! The replacement of a master takes two steps, and other changes of the membership one. While the
+//! Replacing one of three masters takes two steps, and adding a master takes one. While the
 //! cluster forms, and then while a wiped master rejoins, the leader gives such changes up again and
 //! again, as if it had been killed.
 //!

@@ -38,6 +38,7 @@ pub static SUBJECT: Subject = Subject {
         removed_master::TWO_AT_ONCE,
         removed_master::TWO_BESIDE_DEAD,
         removed_master::INTERRUPTED,
+        removed_master::LAST_VOTER,
         wrong_clock::SCENARIO,
         upgrade::SCENARIO,
         leader_lease::SCENARIO,

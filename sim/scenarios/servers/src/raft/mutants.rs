@@ -24,6 +24,10 @@ pub(super) const ALL: &[Planted] = planted! {
         "a chunk that changes before the leader has had it counted counts twice";
     LEAVING_LEADER_NEVER_STANDS in [leaving_leader_restarts 2]:
         "a leader that restarts during its own removal does not stand, although no other master can win";
+    LAST_VOTER_BREAKS_PROMISE in [last_voter 20]:
+        "the last voter leads while the leader that has removed itself still has its lease";
+    REFUSED_ENTRY_LOSES_SET_BACK in [paused_leader 2]:
+        "times stay in the future if the clock is set back while the leader is stopped";
     PAUSED_LEADER_FAILS_PROPOSALS in [paused_leader 2]:
         "a leader fails the proposals that arrive before its first heartbeat after a pause";
     CHOSEN_MASTER_STANDS_ONCE in [handovers 4]:

@@ -10,10 +10,10 @@
 use mooseng_core::ids::NodeId;
 use mooseng_sim_support::calm_day::{CalmDay, Day};
 use mooseng_sim_world::failure::{Oracle, stuck, violation};
-use mooseng_sim_world::oracles::liveness::LEADER;
+use mooseng_sim_world::oracles::liveness::{LEADER, within};
 use mooseng_sim_world::plan::{self, FaultClass};
 use mooseng_sim_world::scenario::Scenario;
-use mooseng_sim_world::stats;
+use mooseng_sim_world::{stats, trace};
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
@@ -51,6 +51,40 @@ pub const INTERRUPTED: Scenario = Scenario {
     run: |seed| Box::pin(restart_during_own_removal(seed)),
     ..SCENARIO
 };
+
+pub const LAST_VOTER: Scenario = Scenario {
+    name: "last_voter",
+    about: "the leader of two masters removes itself and stalls: the other one waits out its promise",
+    seeds: 4,
+    must_count: &["masters removed"],
+    run: |seed| Box::pin(stall_after_own_removal(seed)),
+    ..SCENARIO
+};
+
+/// O5: the removed leader has no lease when the other master leads.
+async fn stall_after_own_removal(seed: u64) {
+    let day = CalmDay::new(seed).masters(2).latency_us(100, 500).begin().await;
+    let Day { world, cluster, .. } = &day;
+    let name = day.leader().await;
+    let leader = cluster.get(&name).expect("the leader runs");
+    let other = cluster.get(&day.followers()[0]).expect("it runs");
+    let delay_ms = world.rng("removal").below(1_000);
+    tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+
+    let remover = leader.clone();
+    let removal = async move { remover.remove_master(remover.node()).await };
+    world.run_on(&name, removal).await.expect("it runs").expect("no fault strikes");
+    stats::count("masters removed");
+
+    world.pause(&name);
+    let leads = || other.is_leader_ready().then_some(()).ok_or("no master leads".to_owned());
+    within("ms until the last voter led", LEADER, trace::now_ns(), leads).await;
+    world.resume(&name);
+
+    if let Some(term) = world.run_on(&name, async move { leader.lease() }).await.flatten() {
+        violation(Oracle::RaftSafety, format!("{name} has a lease in {term} beside a new leader"));
+    }
+}
 
 /// O7: the other master cannot be elected, because it needs the vote of one with a longer log. So the
 /// master that is leaving must lead once more.
@@ -102,7 +136,7 @@ async fn remove_two_beside_dead(seed: u64) {
     cluster.has_quorum(world, LEADER).await;
 }
 
-/// O7: both masters leave, whether the removed leader or its successor makes the second change.
+/// O7: the removed leader leaves the second change to its successor.
 async fn remove_two(seed: u64) {
     let day = CalmDay::new(seed).masters(5).begin().await;
     let Day { world, cluster, .. } = &day;
