@@ -4,6 +4,7 @@ use crate::attributes;
 use crate::content::Sum;
 use crate::ledger::{Key, Ledger, Record};
 use mooseng_core::guard;
+use mooseng_core::posix::acl::{self, Acl};
 use mooseng_core::seam::paths::Stat;
 use mooseng_core::trust::fingerprint;
 use mooseng_trees::Xattrs;
@@ -29,11 +30,20 @@ fn content_of(it: &Stat) -> u64 {
 }
 
 /// A digest of the owner, the mode and the extended attributes, with the ACLs.
+///
+/// A chmod in the source can come between the reads of its mode and its ACL. The copy gets the mode
+/// last, which changes its ACL, so the digest covers the ACL as it is then.
 fn rights_of(it: &Stat, xattrs: &Xattrs) -> u64 {
     let mode = if it.is_symlink() { 0 } else { it.mode };
     let mut bytes = [mode, it.uid, it.gid].map(u32::to_le_bytes).concat();
     for (name, value) in xattrs {
-        bytes.extend([digest(name), digest(value)].map(u64::to_le_bytes).as_flattened());
+        let access = (name == acl::ACCESS).then(|| Acl::parse(value).ok()?).flatten();
+        let value = match access {
+            Some(access) if access.is_extended() => digest(&access.with_mode(mode).value()),
+            Some(_) => continue,
+            None => digest(value),
+        };
+        bytes.extend([digest(name), value].map(u64::to_le_bytes).as_flattened());
     }
     digest(&bytes)
 }
@@ -131,5 +141,40 @@ impl<'a> Conflicts<'a> {
         let rights = Some(rights_of(found, &wanted));
         self.ledger.put(Key::Left(is.ino), Record { rights, ..left });
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::seam::paths::system;
+
+    fn rights(mode: u32, access: Option<Acl>) -> u64 {
+        let root = system().stat(Path::new("/")).expect("the root exists");
+        let xattrs = access.map(|it| (acl::ACCESS.to_vec(), it.value().to_vec()));
+        rights_of(&Stat { mode: libc::S_IFDIR | mode, ..root }, &Xattrs::from_iter(xattrs))
+    }
+
+    /// An ACL with this mode that names a user.
+    fn naming(user: u32, mode: u32) -> Option<Acl> {
+        let entries =
+            [[1, u32::MAX], [2 | 7 << 16, user], [4, u32::MAX], [16, u32::MAX], [32, u32::MAX]];
+        let words = [2].iter().chain(entries.as_flattened());
+        let value = Vec::from_iter(words.flat_map(|word| word.to_le_bytes()));
+        Acl::parse(&value).expect("a valid ACL").map(|it| it.with_mode(mode))
+    }
+
+    #[test]
+    fn a_copy_has_the_recorded_rights_although_a_chmod_came_between_mode_and_acl() {
+        assert_eq!(rights(0o755, naming(7, 0o700)), rights(0o755, naming(7, 0o755)));
+        assert_eq!(rights(0o755, Some(Acl::of_mode(0o700))), rights(0o755, None));
+    }
+
+    #[test]
+    fn a_users_chmod_or_acl_changes_the_rights() {
+        let left = rights(0o755, naming(7, 0o755));
+        assert_ne!(left, rights(0o750, naming(7, 0o750)));
+        assert_ne!(left, rights(0o755, naming(8, 0o755)));
+        assert_ne!(left, rights(0o755, None));
     }
 }
