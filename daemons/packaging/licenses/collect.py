@@ -20,8 +20,10 @@ MISSING_TEXTS = {
     "base64-simd": HERE / "simd.txt",
     "hex-simd": HERE / "simd.txt",
     "vsimd": HERE / "simd.txt",
-    # It offers MIT or Apache-2.0, and the text of the latter names no copyright holder.
+    # They offer MIT or Apache-2.0, and the text of the latter names no copyright holder.
     "openraft": ROOT / "docs/LICENSE.txt",
+    "openraft-rt": ROOT / "docs/LICENSE.txt",
+    "openraft-rt-tokio": ROOT / "docs/LICENSE.txt",
 }
 # These also lack one, but share their repository and licence with another crate.
 SIBLINGS = {"s3s-multipart": "s3s", "s3s-rfc2047": "s3s", "tonic-prost": "tonic"}
