@@ -18,7 +18,6 @@
 
 // The unit tests run in the real world.
 #![cfg(not(all(test, feature = "sim")))]
-#![expect(clippy::result_large_err, reason = "openraft's traits prescribe the error types")]
 
 #[cfg(feature = "sim")]
 extern crate madsim_tokio as tokio;

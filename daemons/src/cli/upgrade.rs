@@ -42,7 +42,7 @@ pub(super) async fn run(common: &Common, command: UpgradeCommand) -> Result<(), 
     {
         eprintln!(
             "mooseng: warning: only m{} is known to have recorded the hold, because older masters \
-             cannot store it; if you lose or remove that master, run `mooseng upgrade hold` again",
+             cannot store it; if you lose that master, run `mooseng upgrade hold` again",
             only.node
         );
     }
