@@ -81,12 +81,22 @@ const EXPIRY: Scenario = Scenario {
     ..SCENARIO
 };
 
+const REFUSED: Scenario = Scenario {
+    name: "refused_objects",
+    about: "the masters refuse the bytes of every second small object, and gateways store them again",
+    seeds: 2,
+    must_count: &[STORED],
+    run: |seed| Box::pin(run(seed, Trouble::Refusals)),
+    ..SCENARIO
+};
+
 /// What disturbs the users of the bucket.
 #[derive(Clone, Copy, PartialEq)]
 enum Trouble {
     All,
     Departures,
     Jumps,
+    Refusals,
 }
 
 const LOSS: Scenario = Scenario {
@@ -99,8 +109,11 @@ const LOSS: Scenario = Scenario {
 };
 
 /// The scenarios and planted bugs of this folder.
-pub static SUBJECT: Subject =
-    Subject { scenarios: &[SCENARIO, ABANDONED, EXPIRY, LOSS], planted: mutants::ALL, shares: &[] };
+pub static SUBJECT: Subject = Subject {
+    scenarios: &[SCENARIO, ABANDONED, EXPIRY, REFUSED, LOSS],
+    planted: mutants::ALL,
+    shares: &[],
+};
 
 /// `-` and `.` sort before the slash, and `0` after it.
 const KEYS: [&str; 11] =
@@ -327,6 +340,10 @@ async fn run(seed: u64, trouble: Trouble) {
     match trouble {
         Trouble::Departures => tokio::time::sleep(Duration::from_secs(40)).await,
         Trouble::Jumps => expiry::jump(world).await,
+        Trouble::Refusals => {
+            plan::choose_point("client: commit of a small object refused", Ratio::one_in(2));
+            tokio::time::sleep(Duration::from_secs(10)).await;
+        }
         Trouble::All => {
             seam::spawn(damage(world.clone(), Arc::new(log.operator(world, cluster)), time));
             chaos(world.clone(), Budget::of(world), time).await;

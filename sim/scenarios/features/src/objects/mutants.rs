@@ -8,7 +8,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "only the gateway checks the condition of a write, before it stores the bytes";
     OBJECT_NAMED_BEFORE_BYTES in [objects 20]:
         "an object gets its key before its bytes are committed";
-    OBJECT_NAMED_AFTER_FAILED_COMMIT in [objects 100]:
+    OBJECT_NAMED_AFTER_FAILED_COMMIT in [refused_objects 4]:
         "a small object gets its key although the masters have refused its bytes";
     ETAG_OUTLIVES_CONTENT in [objects 20]:
         "an object keeps its ETag when a mount writes into it";
