@@ -45,6 +45,7 @@ pub static SUBJECT: Subject = Subject {
         busy_directory::SCENARIO,
         costs::SCENARIO,
         tree_walks::SCENARIO,
+        tree_walks::RACED_LINKS,
         data_sets::SCENARIO,
         short_readers::SCENARIO,
         tables::COLD,

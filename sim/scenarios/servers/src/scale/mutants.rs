@@ -32,7 +32,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "a storm fills the queue while another user of its mount waits behind it";
     SLOW_PORT_TAKEN_FOR_OWN in [costs 9]:
         "a writer stays with a server whose port is slow, although the others are fast";
-    REMOVABLE_FILE_LINKED_EARLY in [tree_walks 400]:
+    REMOVABLE_FILE_LINKED_EARLY in [raced_links 6]:
         "a link is answered early while another mount can remove the file";
     SYNCED_FILE_LINKED_EARLY in [tree_walks 6]:
         "the link of a synced file is answered early";

@@ -15,7 +15,7 @@ use mooseng_sim_support::files::calm;
 use mooseng_sim_support::strikes::strike_leaders;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::{FileLock, Kernel, LockCall, O_CREAT, O_RDWR, Process};
-use mooseng_sim_world::rng::Rng;
+use mooseng_sim_world::rng::{Ratio, Rng};
 use mooseng_sim_world::scenario::Scenario;
 use mooseng_sim_world::stats;
 use std::collections::BTreeMap;
@@ -32,6 +32,14 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
+pub const RACED_LINKS: Scenario = Scenario {
+    name: "raced_links",
+    about: "a mount links files that it has locked, while another mount takes their only names",
+    seeds: 2,
+    run: |seed| Box::pin(run_raced_links(seed)),
+    ..SCENARIO
+};
+
 const DIRS: u64 = 4;
 const FILES: u64 = 40;
 const WALKS: u64 = 12;
@@ -41,6 +49,11 @@ async fn run(seed: u64) {
     let work = day.program(1, work);
     strike_leaders(&day, seed % 2 * 2, &mut day.world.rng("strikes"), |_| {}).await;
     work.ends(Duration::from_secs(1700), "the walks do not end").await;
+}
+
+async fn run_raced_links(seed: u64) {
+    let day = kernels_day(seed).await;
+    day.program(1, link_in_races).ends(Duration::from_secs(1700), "the links do not end").await;
 }
 
 /// The two mounts, and what their calls have left.
@@ -53,40 +66,67 @@ struct Tree {
     paths: BTreeMap<String, u64>,
     modes: BTreeMap<u64, u32>,
     names_made: u64,
+    /// How often the other mount moves or removes a file during its change.
+    races: Ratio,
 }
 
 async fn work(machine: Machine) {
-    let [first, second] = [kernel(&machine).await, kernel(&machine).await];
-    let mut tree = Tree {
-        walker: first.process(),
-        other: second.process(),
-        kernel: first,
-        rng: machine.rng("walks"),
-        paths: BTreeMap::new(),
-        modes: BTreeMap::new(),
-        names_made: 0,
-    };
-    for dir in 0..DIRS {
-        calm(tree.other.mkdir(&format!("/{dir}")).await);
-        for _ in 0..FILES {
-            tree.create_in(&format!("/{dir}")).await;
-        }
-    }
-
+    let mut tree = Tree::create(&machine, Ratio::one_in(12)).await;
     for walk in 0..WALKS {
         // The mount requests no lease for a while after another one has wanted it.
         sleep(Duration::from_millis(tree.rng.range(2_000, 5_000))).await;
         tree.walk(walk).await;
     }
+    tree.audit().await;
+}
+
+/// The walker holds the lease of each file and of the link's directory, but not of the directory from
+/// which the file vanishes.
+async fn link_in_races(machine: Machine) {
+    let mut tree = Tree::create(&machine, Ratio::ALWAYS).await;
+    calm(tree.walker.mkdir("/copy").await);
     for path in Vec::from_iter(tree.paths.keys().cloned()) {
-        tree.check(&tree.other, &path).await;
+        tree.lock(&path).await;
+        tree.change(&path, Some("/copy")).await;
+        stats::count(stats::OPERATIONS);
     }
-    if tree.kernel.stats().sessions_lost > 0 {
-        violation(Oracle::CacheCoherence, "the masters have refused an early answer");
-    }
+    tree.audit().await;
 }
 
 impl Tree {
+    /// Starts both mounts, of which the other one creates the directories and their files.
+    async fn create(machine: &Machine, races: Ratio) -> Tree {
+        let [first, second] = [kernel(machine).await, kernel(machine).await];
+        let mut tree = Tree {
+            walker: first.process(),
+            other: second.process(),
+            kernel: first,
+            rng: machine.rng("walks"),
+            paths: BTreeMap::new(),
+            modes: BTreeMap::new(),
+            names_made: 0,
+            races,
+        };
+
+        for dir in 0..DIRS {
+            calm(tree.other.mkdir(&format!("/{dir}")).await);
+            for _ in 0..FILES {
+                tree.create_in(&format!("/{dir}")).await;
+            }
+        }
+        tree
+    }
+
+    /// The other mount sees all that the calls have left, and no early answer was wrong.
+    async fn audit(&self) {
+        for path in self.paths.keys() {
+            self.check(&self.other, path).await;
+        }
+        if self.kernel.stats().sessions_lost > 0 {
+            violation(Oracle::CacheCoherence, "the masters have refused an early answer");
+        }
+    }
+
     fn new_path(&mut self, dir: &str) -> String {
         self.names_made += 1;
         format!("{dir}/{}", self.names_made)
@@ -144,7 +184,7 @@ impl Tree {
             calm(self.walker.close(file).await);
         }
 
-        let races = self.rng.chance(1, 12);
+        let races = self.rng.hit(self.races);
         let elsewhere = self.drawn_dir();
         let moved_to = self.rng.chance(1, 2).then(|| self.new_path(&elsewhere));
         let delay = Duration::from_micros(self.rng.below(8_000));
