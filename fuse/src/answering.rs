@@ -180,6 +180,8 @@ impl MooseFilesystem {
         F: Future<Output = Result<T, Errno>> + Send + 'static,
     {
         let work: Work<T> = Box::pin(work(self.shared.clone()));
+        let shared = self.shared.clone();
+        let work = async move { shared.frontend.prepare_retry(call, work.await).await };
         self.run(&self.runtime, call, reply, Box::pin(call.caller.runs(callers::groups, work)));
     }
 

@@ -10,19 +10,19 @@ mod fresh_paths;
 mod turns;
 mod unnumbered;
 
+use super::Frontend;
 use super::promises::Name;
 use super::requests::Request as Kind;
-use super::{Cacheable, Frontend};
 use crate::masters::caller::Caller;
 use crate::{Actor, Attempt, Handle, Way};
 use bytes::Bytes;
 use fresh_paths::{FreshPaths, Walk};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
-use mooseng_core::pb::{Attr, FileKind};
+use mooseng_core::pb::FileKind;
 use mooseng_core::seam::{Mono, Mutex, now};
 use mooseng_core::{guard, shrunk};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -37,7 +37,9 @@ const KNOWN_CALL_MAX: Duration = Duration::from_secs(3600);
 /// Expired entries of [`Callers`] are removed only when there are at least this many entries.
 const ENTRIES_BEFORE_CLEANUP: usize = 256;
 /// Most parents that are followed. Outdated names could form a cycle.
-const DEPTH_MAX: usize = 64;
+pub(super) const DEPTH_MAX: usize = 64;
+/// A rename looks up two names, and each at most twice.
+const RENAME_LOOKUPS: usize = 4;
 
 /// The system call that a request belongs to.
 #[derive(Clone, Copy, Debug)]
@@ -174,48 +176,16 @@ impl Frontend {
         answer
     }
 
-    /// The request gets ESTALE. Records the names that the kernel will look up if it repeats the call.
+    /// The request gets ESTALE. Records the name that the kernel will look up if it repeats the call.
     fn expect_repeat(&self, call: Call) {
-        let thread = call.caller.thread;
         let is_repeated = call.attempt == Attempt::First && call.handle.is_none();
         let name = self.view.latest_name(call.ino).filter(|_| is_repeated);
-        let has_path = is_repeated && self.is_by_path(call) && !self.cache.is_kernel_thread(thread);
-        if !guard!(REPEATED_WALK_GETS_STAND_IN, has_path) {
-            return self.callers.expect_repeat(thread, call.kind, name);
-        }
-
-        let name = name.or_else(|| self.view.withdrawn_name(call.ino));
-        let way_up = std::iter::successors(name.clone(), |(dir, _)| self.view.name_of(*dir));
-        let directories = way_up.skip(1).take(DEPTH_MAX).map(|(_, name)| name).collect();
-        self.callers.expect_repeat(thread, call.kind, name);
-        self.callers.expect_walk(thread, directories);
-    }
-
-    /// Whether the request comes from an open or a change that has a path.
-    fn is_by_path(&self, call: Call) -> bool {
-        call.kind == Kind::Open || (changes_inode(call.kind) && !self.is_open(call.ino))
+        self.callers.expect_repeat(call.caller.thread, call.kind, name);
     }
 
     /// Whether a program has a descriptor of this file or directory.
     pub(super) fn is_open(&self, ino: InodeId) -> bool {
         self.files.opens(ino).any() || self.view.is_open_directory(ino)
-    }
-
-    /// Records what the kernel must do next after a repeated call has found this entry.
-    pub(super) fn follow_repeat(
-        &self,
-        call: Call,
-        name: &[u8],
-        repeat: Repeat,
-        entry: &mut Cacheable,
-    ) {
-        if repeat.must_use(&entry.attr, call.caller.user) {
-            // With cached attributes the kernel could deny the call, and the mount would not see it end.
-            entry.ttl = Duration::ZERO;
-            self.callers.may_look_again(call, name);
-        } else if repeat.must_enter(&entry.attr) {
-            self.callers.walks_on(call.caller.thread);
-        }
     }
 
     /// Records an answer after which the kernel may continue to walk a path.
@@ -307,15 +277,9 @@ struct Retry {
     kind: Kind,
     /// The name that led to that request's inode, until the thread looks it up again.
     stale_name: Option<Name>,
-    /// Other directories in which the second attempt has looked that name up.
-    searched: Vec<InodeId>,
-    /// That name, if the second attempt has just looked it up and must send another request.
-    revalidated: Option<Name>,
-    /// The names of the directories above the stale name.
-    directories: Vec<Bytes>,
-    /// The second attempt goes on with a lookup, so one of those directories belongs to it.
-    is_walking: bool,
-    /// If the thread is in a rename, it has got the source since then.
+    /// The names that the thread has found last, all of them since `began`.
+    found: VecDeque<Name>,
+    /// When the thread got ESTALE. If it is in a rename, it has got the source since then.
     began: Mono,
     /// When the request got ESTALE, or the end of the latest wait for the masters.
     since: Mono,
@@ -325,38 +289,12 @@ struct Retry {
     asked: Mono,
 }
 
-/// A lookup that is known to belong to a repeated call.
-#[derive(Clone, Copy)]
-pub(super) struct Repeat {
-    /// The request that got ESTALE.
-    after: Kind,
-    began: Mono,
-    /// The lookup is for a directory above the stale name.
-    is_on_the_way: bool,
-}
-
-impl Repeat {
-    /// Whether the call may be a rename that holds an inode of this kind by a name given at this
-    /// time. A second attempt uses no cached name, and a rename checks permissions only of directories.
-    pub(super) fn may_hold(self, kind: FileKind, given: Mono) -> bool {
-        let checks_directory = self.after == Kind::Getattr && kind == FileKind::Directory;
-        (self.after == Kind::Rename || checks_directory) && given >= self.began
-    }
-
-    /// Whether the kernel sends a request about the file that the call has found, once the file's
-    /// attributes have expired. An open checks permissions, and the owner's change passes
-    /// the kernel's own checks.
-    fn must_use(self, file: &Attr, user: u32) -> bool {
-        let changes = changes_inode(self.after);
-        let is_owner = user == 0 || user == file.uid;
-        file.kind() == FileKind::Regular && (self.after == Kind::Open || (changes && is_owner))
-    }
-
-    /// Whether the walk goes on below the inode that it has found, because no user is denied that.
-    fn must_enter(self, found: &Attr) -> bool {
-        let is_searchable = found.mode & 0o111 == 0o111 && found.has_acl != Some(true);
-        self.is_on_the_way && found.kind() == FileKind::Directory && is_searchable
-    }
+/// What is known of the source that a thread may hold, if it is renaming something.
+pub(super) struct PossibleSources {
+    /// The thread has got its source since this time.
+    pub since: Mono,
+    /// The source is one of these names, unless the kernel has taken it from its cache.
+    pub looked_up: Vec<Name>,
 }
 
 /// A name that a lookup has not found.
@@ -367,22 +305,14 @@ struct Absent {
 }
 
 impl Retry {
-    /// Whether this is the first lookup of the stale name in this directory.
+    /// Records a lookup, which may be that of the stale name.
     ///
-    /// The name counts in any directory, because its own may have been replaced. But only there does
-    /// it end the search: a directory further up in the path may have the same name.
-    fn take_stale_name(&mut self, dir: InodeId, name: &[u8]) -> bool {
-        let Some((own_dir, stale)) = &self.stale_name else { return false };
-        if stale != name || self.searched.contains(&dir) {
-            return false;
-        }
-
-        if guard!(PARENT_OF_SAME_NAME_ENDS_REPEAT, *own_dir != dir) {
-            self.searched.push(dir);
-        } else {
-            self.stale_name = None;
-        }
-        true
+    /// Only in its own directory does the name end the search: a directory further up in the path may
+    /// have the same name.
+    fn looks_up(&mut self, dir: InodeId, name: &[u8]) {
+        self.stale_name.take_if(|(own_dir, stale)| {
+            stale == name && !guard!(PARENT_OF_SAME_NAME_ENDS_REPEAT, *own_dir != dir)
+        });
     }
 
     fn is_recent(&self) -> bool {
@@ -422,58 +352,43 @@ impl Callers {
         self.retries.lock().values().any(is_young) || self.unnumbered.during(|_| ()).is_some()
     }
 
-    /// When the second attempt of this lookup began, if a stand-in of this kind would fail the call.
-    pub(super) fn repeats_since(&self, call: Call, kind: FileKind) -> Option<Mono> {
+    /// The sources that the thread of this lookup may hold. `None` unless the lookup may belong to a
+    /// second attempt that a stand-in of this kind would fail.
+    pub(super) fn possible_sources(&self, call: Call, kind: FileKind) -> Option<PossibleSources> {
         let retries = (call.attempt == Attempt::Second).then(|| self.retries.lock())?;
         let retry = retries.get(&call.caller.thread)?;
         // A stand-in harms a rename only as a directory in its paths.
-        (retry.kind != Kind::Rename || kind == FileKind::Directory).then_some(retry.began)
+        (retry.kind != Kind::Rename || kind == FileKind::Directory)
+            .then(|| PossibleSources { since: retry.began, looked_up: retry.found.clone().into() })
     }
 
     /// Records the inode that the kernel gets for a name.
-    pub(super) fn has_found(&self, call: Call, ino: InodeId) {
-        if call.kind == Kind::Lookup {
-            self.fresh_paths.finds(call.caller.thread, ino);
+    pub(super) fn has_found(&self, call: Call, (dir, name): (InodeId, &[u8]), ino: InodeId) {
+        if call.kind != Kind::Lookup {
+            return;
+        }
+
+        self.fresh_paths.finds(call.caller.thread, ino);
+        if self.any_retries()
+            && let Some(retry) = self.retries.lock().get_mut(&call.caller.thread)
+        {
+            retry.found.truncate(RENAME_LOOKUPS - 1);
+            retry.found.push_front((dir, Bytes::copy_from_slice(name)));
         }
     }
 
-    /// Whether this lookup repeats a call.
-    pub(super) fn take_repeat(&self, call: Call, name: &[u8]) -> Option<Repeat> {
-        let mut retries = (call.attempt == Attempt::Second).then(|| self.retries.lock())?;
-        let retry = retries.get_mut(&call.caller.thread)?;
-        let is_walking = std::mem::take(&mut retry.is_walking);
-        let is_again = retry.revalidated.take().is_some_and(|it| it.0 == call.ino && it.1 == name);
-        let is_stale_name = retry.take_stale_name(call.ino, name);
+    /// Records that the kernel gets ESTALE for this request only now.
+    pub(super) fn retry_begins(&self, call: Call) {
+        let thread = call.caller.thread;
+        if thread == 0 {
+            return self.unnumbered.expect_repeat(call.ino);
+        }
 
-        // Any other name may be the path's last one, at which the call can end without a request.
-        let may_be_last = !retry.directories.iter().any(|directory| directory == name);
-        let is_on_the_way =
-            is_walking && !is_stale_name && !guard!(ENDED_WALK_TRUSTS_RENAME, may_be_last);
-        (is_on_the_way || is_stale_name || guard!(SECOND_LOOKUP_GETS_STAND_IN, is_again))
-            .then_some(Repeat { after: retry.kind, began: retry.began, is_on_the_way })
-    }
-
-    /// Records that the thread's repeated call begins a walk through directories with these names.
-    fn expect_walk(&self, thread: u32, directories: Vec<Bytes>) {
+        self.fresh_paths.goes_on(thread);
         if let Some(retry) = self.retries.lock().get_mut(&thread) {
-            retry.directories = directories;
-            retry.is_walking = true;
-        }
-    }
-
-    /// Records that the thread's repeated call goes on with another lookup.
-    fn walks_on(&self, thread: u32) {
-        if let Some(retry) = self.retries.lock().get_mut(&thread) {
-            retry.is_walking = true;
-        }
-    }
-
-    /// Records that the repeated call goes on after this lookup. If the lookup has revalidated a
-    /// cached name, the kernel looks the name up once more. So if the thread's next request is that
-    /// lookup, it cannot be the target of a new rename.
-    fn may_look_again(&self, call: Call, name: &[u8]) {
-        if let Some(retry) = self.retries.lock().get_mut(&call.caller.thread) {
-            retry.revalidated = Some((call.ino, Bytes::copy_from_slice(name)));
+            retry.began = now();
+            retry.since = retry.began;
+            retry.asked = retry.began;
         }
     }
 
@@ -481,13 +396,6 @@ impl Callers {
     fn stale_directory(&self, thread: u32) -> Option<InodeId> {
         let retries = self.any_retries().then(|| self.retries.lock())?;
         Some(retries.get(&thread)?.stale_name.as_ref()?.0)
-    }
-
-    /// Records that the thread is known not to be between the two lookups of a rename.
-    pub(super) fn has_not_renamed(&self, thread: u32) {
-        if let Some(retry) = self.retries.lock().get_mut(&thread) {
-            retry.began = now();
-        }
     }
 
     /// Corrects the attempt of a lookup by its name. If the kernel has cached a name and a lookup
@@ -500,9 +408,9 @@ impl Callers {
         }
 
         let mut all = self.retries.lock();
-        let Some(absent) = all.get(&thread).and_then(|retry| retry.absent.as_ref()) else {
-            return call;
-        };
+        let Some(retry) = all.get_mut(&thread) else { return call };
+        retry.looks_up(call.ino, name);
+        let Some(absent) = &retry.absent else { return call };
         if absent.name.0 == call.ino && absent.name.1 == name && !absent.is_repeated {
             return call;
         }
@@ -528,7 +436,6 @@ impl Callers {
         let goes_on = retry.absent.is_none() || accepts_absent_name(kind) || checks;
         if retry.is_recent() && goes_on && (precedes_call(kind) || same_call(retry.kind, kind)) {
             retry.asked = now();
-            retry.revalidated.take_if(|_| kind != Kind::Lookup);
             return Attempt::Second;
         }
         all.remove(&caller);
@@ -550,10 +457,7 @@ impl Callers {
         let retry = Retry {
             kind,
             stale_name,
-            searched: Vec::new(),
-            revalidated: None,
-            directories: Vec::new(),
-            is_walking: false,
+            found: VecDeque::new(),
             began: now,
             since: now,
             absent: None,

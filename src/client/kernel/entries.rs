@@ -9,7 +9,7 @@ use bytes::Bytes;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, FileKind, Owner};
-use mooseng_core::seam::{Mono, now};
+use mooseng_core::seam::now;
 use mooseng_core::{guard, mark};
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ impl Frontend {
         let must_wait = |attr| {
             self.files.is_too_early(attr)
                 || self.old_name(call.ino, attr).is_some()
-                || !self.former_names(call, name, attr, Mono(0)).is_empty()
+                || !self.former_names((call.ino, name), attr).is_empty()
         };
         if found.as_ref().is_ok_and(must_wait) {
             return None;
@@ -63,10 +63,8 @@ impl Frontend {
     /// Finds a name in a directory.
     pub async fn lookup(&self, call: Call, name: &[u8]) -> Result<Cacheable, Errno> {
         let call = self.callers.for_lookup(call, name);
-        let repeat = self.callers.take_repeat(call, name);
         let _doubt = self.revoker.keep_doubt(call.ino);
         self.await_old_names().await;
-        self.await_expiries(call.ino).await;
         let parent = call.ino;
         let _locked = self.revoker.lock(call.ino, false);
         // The rare ways are boxed, because each request pays for the size of this future.
@@ -84,21 +82,16 @@ impl Frontend {
             self.client.lookup(parent, name).await
         };
         if let Some(attr) = found.as_ref().ok().filter(|_| !export::is_dots(name)) {
-            let former = self.former_names(call, name, attr, Mono(0));
+            let former = self.former_names((parent, name), attr);
             if !former.is_empty()
-                && let Some(stand_in) =
-                    Box::pin(self.stand_in_for(call, name, attr, former, repeat)).await
+                && let Some(stand_in) = Box::pin(self.stand_in_for(call, name, attr, former)).await
             {
                 return self.settle(call, Ok(stand_in));
             }
             self.drop_old_name(parent, attr).await;
         }
         self.files.make_way(found.as_mut().ok()).await;
-        let mut entry = self.entry(call, (parent, name), found)?;
-        if let Some(repeat) = repeat {
-            self.follow_repeat(call, name, repeat, &mut entry);
-        }
-        Ok(entry)
+        self.entry(call, (parent, name), found)
     }
 
     /// [`Frontend::getattr`] from the client's caches; `None` if the masters must be asked.
@@ -127,7 +120,6 @@ impl Frontend {
     pub async fn getattr(&self, call: Call) -> Result<Cacheable, Errno> {
         let _doubt = self.revoker.keep_doubt(call.ino);
         self.await_old_names().await;
-        self.await_expiries(call.ino).await;
         self.revoker.catch_up_in(call.ino).await;
         if let Some(handle) = self.reader_of_appends(call) {
             self.client.land(handle).await;
@@ -373,19 +365,23 @@ impl Frontend {
     /// Fails with ESTALE if any directory or symbolic link in the call's path may have been replaced.
     /// The kernel must be known to repeat the call.
     pub(super) fn check_whole_path(&self, call: Call) -> Result<(), Errno> {
+        if self.has_doubtful_path(call) {
+            mark!("path looked up anew while names are being dropped");
+            return Err(self.failed(call, Errno::ESTALE));
+        }
+        Ok(())
+    }
+
+    /// Whether [`Frontend::check_whole_path`] fails.
+    pub(super) fn has_doubtful_path(&self, call: Call) -> bool {
         let has_lapsed = || self.client.cache.shares.have_lapsed() && self.revoker.has_names();
         let is_doubtful = || self.revoker.doubts_all_paths() || has_lapsed();
-        if call.attempt == Attempt::First
+        call.attempt == Attempt::First
             && !call.has_fresh_path
             && guard!(OPEN_PASSES_REPLACED_DIR, is_doubtful())
             && !self.callers.unnumbered.may_repeat(call)
             // The kernel's NFS server has no path, and would pass ESTALE on to its client.
             && !self.cache.is_kernel_thread(call.caller.thread)
-        {
-            mark!("path looked up anew while names are being dropped");
-            return Err(self.failed(call, Errno::ESTALE));
-        }
-        Ok(())
     }
 
     /// Fails with ESTALE if the call may have reached its inode by a name that the kernel has not
@@ -427,7 +423,7 @@ impl Frontend {
     pub(super) fn send(&self, call: Call, name: Option<(InodeId, &[u8])>, attr: Attr) -> Cacheable {
         if let Some(name) = name {
             self.names_in(name, &attr);
-            self.callers.has_found(call, InodeId(attr.inode));
+            self.callers.has_found(call, name, InodeId(attr.inode));
         }
         self.view.shows(&attr, self.client.losses());
         let is_uncached =

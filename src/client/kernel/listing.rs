@@ -37,13 +37,14 @@ impl Call {
 impl Frontend {
     /// [`Frontend::open_directory`] from the client's caches; `None` if that is not possible.
     pub fn open_directory_cached(&self, call: Call) -> Option<Result<OpenedDir, Errno>> {
-        if self.is_squashed(call) || self.revoker.is_doubtful(call.ino) {
+        // A request that may get ESTALE must be able to wait (`Frontend::prepare_retry`).
+        let may_be_stale = self.revoker.is_doubtful(call.ino)
+            || self.has_doubtful_path(call)
+            || self.is_removed(call.ino);
+        if self.is_squashed(call) || may_be_stale {
             return None;
         }
         let dir = self.client.open_dir_cached(call.ino)?;
-        if let Err(errno) = self.check_whole_path(call) {
-            return Some(Err(errno));
-        }
         Some(self.opened_directory(call, Ok(dir)))
     }
 
@@ -51,10 +52,13 @@ impl Frontend {
     /// path may lead to another directory by now. This cannot wait until readdir: the kernel
     /// repeats only the open.
     pub async fn open_directory(&self, call: Call) -> Result<OpenedDir, Errno> {
-        self.await_expiries(call.ino).await;
         self.check_path(call)?;
         let found = self.client.open_dir(call.ino).await;
         self.opened_directory(call, found)
+    }
+
+    fn is_removed(&self, dir: InodeId) -> bool {
+        self.client.known_attr(dir).is_some_and(|attr| attr.nlink == 0)
     }
 
     fn opened_directory(
@@ -62,7 +66,7 @@ impl Frontend {
         call: Call,
         mut found: Result<OpenDir, Errno>,
     ) -> Result<OpenedDir, Errno> {
-        let removed = self.client.known_attr(call.ino).is_some_and(|attr| attr.nlink == 0);
+        let removed = self.is_removed(call.ino);
         if guard!(REMADE_DIR_LISTED_EMPTY, removed && call.attempt == Attempt::First) {
             found = Err(Errno::ESTALE);
         }

@@ -7,6 +7,7 @@
 //! [`KernelCache`].
 
 mod cached_listings;
+mod cached_names;
 mod calls;
 mod directories;
 mod entries;
@@ -25,6 +26,7 @@ mod ranges;
 mod reads;
 mod requests;
 mod revoking;
+mod second_attempts;
 mod snapshots;
 mod takeover;
 mod unapplied;

@@ -46,7 +46,6 @@ impl Frontend {
         if may_repeat && self.callers.unnumbered.reopens(call.ino).await {
             call.attempt = Attempt::Second;
         }
-        self.await_expiries(call.ino).await;
         self.check_path(call)?;
         let mut opened = self.client.open_by_path(call.ino, flags, call.attempt).await;
         let is_last = call.attempt == Attempt::Second && !is_stand_in(call.ino);

@@ -2,6 +2,7 @@
 //! time, so the client records each such promise, and [`super::revoking`] takes it back when a
 //! notice comes.
 
+use super::cached_names::CachedNames;
 use super::{Call, Frontend};
 use crate::cache::truncated_tail::APPLIED_AFTER;
 use crate::cache::validity::Fact;
@@ -10,7 +11,7 @@ use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, FileKind};
 use mooseng_core::posix::rights::is_searchable;
 use mooseng_core::seam::{Mono, now};
-use mooseng_core::{mark, shrunk};
+use mooseng_core::{guard, mark, shrunk};
 use std::collections::BTreeMap;
 use std::mem::take;
 use std::sync::atomic::Ordering;
@@ -55,7 +56,10 @@ pub(super) struct Promises {
     pub names: BTreeMap<Name, Promise>,
     /// Number of revocations so far.
     pub revocations: u64,
+    pub cached_names: CachedNames,
     pruned_above: usize,
+    /// When the latest promise of a name ended that has been pruned.
+    pruned_until: Mono,
     /// Promises that are not in the maps yet, and the bytes of their names in a row. Entering many
     /// at once takes a fraction of the time, because the maps are then in the processor's cache.
     recent: Vec<Recent>,
@@ -81,10 +85,16 @@ impl Promises {
             > self.pruned_above.max(shrunk!(PRUNED_ABOVE).min(most / 2))
         {
             self.attrs.retain(|_, promise| now < promise.until);
-            self.names.retain(|_, promise| now < promise.until);
+            let ended = self.names.extract_if(.., |_, promise| promise.until <= now);
+            self.pruned_until = ended.map(|(_, it)| it.until).fold(self.pruned_until, Mono::max);
             self.pruned_above = self.attrs.len().max(self.names.len()) * 3 / 2;
         }
         self.attrs.len().max(self.names.len()) + self.recent.len() < most
+    }
+
+    /// Until when the kernel may have relied on a promise of this name.
+    pub fn name_until(&self, name: &Name) -> Mono {
+        self.names.get(name).map_or(Mono(0), |promise| promise.until).max(self.pruned_until)
     }
 
     fn add(&mut self, attr: &Attr, name: Option<(InodeId, &[u8])>, at: Mono, ttl: Duration) {
@@ -158,7 +168,7 @@ impl Frontend {
         // An exchange of two cached names of one inode would not reach the mount (invariant S13).
         let has_moved = |name| {
             let may_move = !attr.has_hard_links() && !ino.is_past();
-            may_move && !self.view.former_names(attr, name, mooseng_core::seam::Mono(0)).is_empty()
+            may_move && !self.view.former_names(attr, name).is_empty()
         };
         if name.is_some_and(has_moved) || self.revoker.is_behind_in(attr) {
             return Duration::ZERO;
@@ -179,14 +189,22 @@ impl Frontend {
         // the promise.
         let mut promises = self.revoker.promises.lock();
         let now = now();
+        if dir.is_some_and(|dir| promises.cached_names.is_suspended_in(dir, now)) {
+            return Duration::ZERO;
+        }
         let has_room =
             promises.has_room(self.client.limits.inodes_cached_max.min(LASTING_MAX), now);
         let ttl = match self.standing(name, (attr, fact), now) {
             Standing::Stale => return Duration::ZERO,
             Standing::Unshared => {
                 let ttl = self.ttl.min(self.client.cache.timed_for(dir, ino));
+                let Some(name) = name.filter(|_| !ttl.is_zero()) else { return ttl };
+                promises.cached_names.add(ino);
                 drop(promises);
-                name.inspect(|name| self.view.times(ino, *name, ttl));
+                if guard!(LATE_ANSWER_RENEWS_FORMER_NAME, true) {
+                    self.revoker.unapplied.answers(call.caller.thread, now);
+                }
+                self.view.times(ino, name, ttl);
                 return ttl;
             }
             _ if self.client.session.leases.is_leaving.load(Ordering::Relaxed) => {
@@ -200,6 +218,7 @@ impl Frontend {
         };
         promises.add(attr, name, now, ttl);
         if name.is_some() {
+            promises.cached_names.add(ino);
             self.revoker.unapplied.answers(call.caller.thread, now);
         }
         ttl

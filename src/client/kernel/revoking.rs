@@ -17,6 +17,7 @@
 
 use super::promises::{Name, Promise, Promises};
 use super::unapplied::Unapplied;
+use super::view::CachedName;
 use super::{KernelCache, NameChange};
 use crate::cache::shares::{Revoke, Revoked};
 use crate::cache::truncated_tail::APPLIED_AFTER;
@@ -34,6 +35,9 @@ use std::time::Duration;
 /// While the kernel drops names, the client checks this often whether a request keeps their
 /// directory locked.
 const CHECKED_EVERY: Duration = Duration::from_millis(2);
+/// A lookup that is younger than this does not delay the expiry of a former name. Lookups share the
+/// directory's lock, so in a busy directory one of them is always under way.
+const LOOKUP_ENDS_WITHIN: Duration = Duration::from_millis(100);
 /// Longest wait for the lock of one directory before the notice is acknowledged.
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(500);
 /// A call that has passed a name just before its drop reaches the mount within this time, not
@@ -293,23 +297,71 @@ impl Revoker {
         _ = Box::pin(tokio::time::timeout(APPLIED_AFTER, task)).await;
     }
 
-    /// Expires one name, whether or not it has a promise. A kernel without expiry can only drop it with
-    /// all that is mounted below, and does so if it `is_gone`. Returns whether the kernel was told.
-    pub async fn expire(&self, (dir, name): &Name, is_gone: bool) -> bool {
+    /// Expires one name, whether or not it has a promise. The kernel has last got it without one when it
+    /// was `answered`. A kernel without expiry can only drop the name with all that is mounted below, and
+    /// does so if it `is_gone`. Returns whether the kernel was told.
+    pub async fn expire(&self, name: &Name, answered: Mono, is_gone: bool) -> bool {
         let drops = guard!(OLD_KERNEL_KEEPS_FORMER_NAME, is_gone);
         let change = self.expiry().or(drops.then_some(NameChange::Gone));
-        self.drop_names(*dir, Vec::from_iter(change.map(|change| (name.clone(), change)))).await;
+        if change == Some(NameChange::Expired) {
+            let promised = self.entered().names.get(name).map_or(Mono(0), |promise| promise.at);
+            self.await_applied(answered.max(promised)).await;
+        }
+
+        let names = Vec::from_iter(change.map(|change| (name.1.clone(), change)));
+        self.drop_names_beside(name.0, names, LOOKUP_ENDS_WITHIN).await;
         change.is_some() || is_gone
     }
 
-    /// Has the kernel drop a name, so that its next use is one plain lookup.
-    pub async fn drop_name(&self, (dir, name): Name) {
-        self.drop_names(dir, vec![(name, NameChange::Gone)]).await;
+    /// Expires names in a directory that may still be right, and ends their promises. Returns false if
+    /// the kernel cannot expire names.
+    pub async fn expire_in(&self, dir: InodeId, names: &[CachedName]) -> bool {
+        let Some(change) = self.expiry() else { return false };
+        let mut answered = names.iter().map(|it| it.timed.answered).max().unwrap_or_default();
+        let number = {
+            let mut promises = self.entered();
+            promises.revocations += 1;
+            let number = promises.revocations;
+            for cached in names {
+                let Some(promise) = promises.names.get_mut(&cached.name) else { continue };
+                promise.revoked_by = number;
+                answered = answered.max(promise.at);
+            }
+            number
+        };
+
+        self.await_applied(answered).await;
+        let changes = names.iter().map(|it| (it.name.1.clone(), change)).collect();
+        self.drop_names_beside(dir, changes, LOOKUP_ENDS_WITHIN).await;
+        self.forget(number, &[], names.iter().map(|it| it.name.clone()));
+        true
+    }
+
+    /// Waits until the kernel has applied the names that it got until this time.
+    async fn await_applied(&self, answered: Mono) {
+        while guard!(LATE_ANSWER_RENEWS_NAME, now() < answered + APPLIED_AFTER)
+            && self.unapplied.any(answered, now())
+        {
+            tokio::time::sleep(CHECKED_EVERY).await;
+        }
     }
 
     async fn drop_names(&self, dir: InodeId, names: Vec<(Bytes, NameChange)>) {
+        self.drop_names_beside(dir, names, CHECKED_EVERY).await;
+    }
+
+    /// Drops names once no lookup in their directory is as old as `lookup_age`.
+    async fn drop_names_beside(
+        &self,
+        dir: InodeId,
+        names: Vec<(Bytes, NameChange)>,
+        lookup_age: Duration,
+    ) {
         // A thread that waits for the lock cannot be killed, and would keep this process from ending.
-        while self.is_locked(dir, |lock| now().since(lock.since) >= CHECKED_EVERY) {
+        let is_slow = |lock: &DirLock| {
+            now().since(lock.since) >= if lock.exclusive { CHECKED_EVERY } else { lookup_age }
+        };
+        while self.is_locked(dir, is_slow) {
             tokio::time::sleep(CHECKED_EVERY).await;
         }
         self.cache.drop_names(dir, names).await;
@@ -401,11 +453,7 @@ impl Revoker {
         if now() < not_before {
             tokio::time::sleep(now().until(not_before)).await;
         }
-        while guard!(LATE_ANSWER_RENEWS_NAME, now() < answered + APPLIED_AFTER)
-            && self.unapplied.any(answered, now())
-        {
-            tokio::time::sleep(CHECKED_EVERY).await;
-        }
+        self.await_applied(answered).await;
         if names.is_empty() && young.is_empty() {
             return;
         }

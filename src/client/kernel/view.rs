@@ -46,10 +46,7 @@ struct GivenName {
     name: Name,
     /// The inode's change counter in the last answer with this name.
     change: u64,
-    /// When the kernel has last got it.
-    at: Mono,
-    /// Until when the kernel may use it by a time to live that no notice ends.
-    timed_until: Mono,
+    timed: TimeToLive,
     /// The kernel has been told to expire it, and has not got it again since.
     is_expiring: bool,
 }
@@ -65,13 +62,19 @@ impl GivenName {
     }
 }
 
-/// The latest times among some names of an inode.
-#[derive(Default)]
-pub struct NameTimes {
-    /// When the kernel has last got one of them.
-    pub given: Mono,
-    /// Until when it may use one by its time to live.
-    pub timed_until: Mono,
+/// How long the kernel may use a name by a time to live that no notice ends.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub struct TimeToLive {
+    /// When the kernel has last got such a time for the name, or has moved the name.
+    pub answered: Mono,
+    pub until: Mono,
+}
+
+/// A name that the kernel may have cached.
+pub struct CachedName {
+    pub ino: InodeId,
+    pub name: Name,
+    pub timed: TimeToLive,
 }
 
 /// What the kernel has of an inode.
@@ -118,6 +121,12 @@ struct Shard {
     /// The next search for old records waits for this many, so that a search which finds few is not
     /// repeated at once.
     pruned_above: usize,
+}
+
+impl Shard {
+    fn given(&self, ino: InodeId) -> &[GivenName] {
+        self.records.get(&ino).map_or(&[], |known| &known.given)
+    }
 }
 
 /// Which records may end before the kernel has dropped their inode.
@@ -239,7 +248,6 @@ impl KernelView {
         let Some(Known { given, .. }) = shard.records.get_mut(&ino) else { return };
         if let Some(known) = given.iter_mut().find(|it| it.is(name)) {
             known.change = attr.change;
-            known.at = now();
             known.is_expiring = false;
             return;
         }
@@ -249,8 +257,8 @@ impl KernelView {
         }
         let name = (name.0, Bytes::copy_from_slice(name.1));
         given.reserve_exact(1);
-        let (change, timed_until) = (attr.change, Mono(0));
-        given.push(GivenName { name, change, at: now(), timed_until, is_expiring: false });
+        let timed = TimeToLive::default();
+        given.push(GivenName { name, change: attr.change, timed, is_expiring: false });
     }
 
     /// Records that the kernel may cache a name for this long without a promise.
@@ -258,43 +266,56 @@ impl KernelView {
         let mut shard = self.shard(ino);
         let given = shard.records.get_mut(&ino).map(|known| &mut known.given);
         if let Some(found) = given.and_then(|given| given.iter_mut().find(|it| it.is(name))) {
+            let answered = now();
             // The time begins only when the kernel applies the answer.
-            found.timed_until = now() + if ttl.is_zero() { ttl } else { ttl + APPLIED_AFTER };
+            let until = found.timed.until.max(answered + ttl + APPLIED_AFTER);
+            found.timed = TimeToLive { answered, until };
         }
     }
 
-    /// The other names that the kernel has got of this inode since this time, or could then use by
-    /// their time to live, and that may lead elsewhere by now.
-    pub fn former_names(&self, attr: &Attr, name: (InodeId, &[u8]), since: Mono) -> Vec<Name> {
+    /// How long the kernel may use a name without a promise.
+    pub fn timed(&self, ino: InodeId, name: &Name) -> TimeToLive {
+        let shard = self.shard(ino);
+        let found = shard.given(ino).iter().find(|it| it.name == *name);
+        found.map(|it| it.timed).unwrap_or_default()
+    }
+
+    /// Records that the kernel has expired a name, unless it has got a new time to live since.
+    pub fn has_expired(&self, CachedName { ino, name, timed }: &CachedName) {
+        let mut shard = self.shard(*ino);
+        let given = shard.records.get_mut(ino).map(|known| &mut known.given);
+        if let Some(found) = given.and_then(|given| given.iter_mut().find(|it| it.name == *name))
+            && found.timed == *timed
+        {
+            found.timed = TimeToLive::default();
+        }
+    }
+
+    /// The other names that the kernel has got of this inode, and that may lead elsewhere by now.
+    pub fn former_names(&self, attr: &Attr, name: (InodeId, &[u8])) -> Vec<Name> {
         let ino = InodeId(attr.inode);
         let shard = self.shard(ino);
-        let given = shard.records.get(&ino).map_or(&[][..], |known| &known.given);
-        let is_recent = |it: &GivenName| it.at.max(it.timed_until) >= since;
-        let former =
-            given.iter().filter(|it| !it.is(name) && is_recent(it) && it.may_be_stale(attr));
+        let former = shard.given(ino).iter().filter(|it| !it.is(name) && it.may_be_stale(attr));
         former.map(|it| it.name.clone()).collect()
     }
 
-    /// The times of these names of an inode.
-    pub fn times_of(&self, ino: InodeId, names: &[Name]) -> NameTimes {
+    /// The names that the kernel has got of an inode in one directory.
+    pub fn names_in(&self, ino: InodeId, dir: InodeId) -> Vec<CachedName> {
         let shard = self.shard(ino);
-        let given = shard.records.get(&ino).map_or(&[][..], |known| &known.given);
-        let mut times = NameTimes::default();
-        for it in given.iter().filter(|it| names.contains(&it.name)) {
-            times.given = times.given.max(it.at);
-            times.timed_until = times.timed_until.max(it.timed_until);
-        }
-        times
+        let inside = shard.given(ino).iter().filter(|it| it.name.0 == dir);
+        inside.map(|it| CachedName { ino, name: it.name.clone(), timed: it.timed }).collect()
+    }
+
+    /// The names by which a call that is under way may have reached an inode.
+    pub fn names_of(&self, ino: InodeId) -> Vec<Name> {
+        let shard = self.shard(ino);
+        let withdrawn = shard.records.get(&ino).and_then(|known| known.withdrawn.as_deref());
+        shard.given(ino).iter().map(|it| &it.name).chain(withdrawn).cloned().collect()
     }
 
     /// The name that the kernel has got last for this inode.
     pub fn latest_name(&self, ino: InodeId) -> Option<Name> {
         Some(self.shard(ino).records.get(&ino)?.given.last()?.name.clone())
-    }
-
-    /// The name that the kernel has lost last of this inode.
-    pub fn withdrawn_name(&self, ino: InodeId) -> Option<Name> {
-        self.shard(ino).records.get(&ino)?.withdrawn.as_deref().cloned()
     }
 
     /// Records that the kernel is told to expire a name. Returns false if it was told before.
@@ -324,7 +345,8 @@ impl KernelView {
         let moved = known.given.remove(at);
         match new.cloned() {
             Some(name) => {
-                known.given.push(GivenName { name, at: now(), is_expiring: false, ..moved })
+                let timed = TimeToLive { answered: now(), ..moved.timed };
+                known.given.push(GivenName { name, timed, is_expiring: false, ..moved })
             }
             None => known.withdrawn = Some(Box::new(moved.name)),
         }

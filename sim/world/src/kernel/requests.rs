@@ -58,6 +58,15 @@ impl Sent<'_> {
         answer
     }
 
+    /// [`Sent::waited`] for a request that may have a path.
+    async fn waited_by_path<T>(
+        &self,
+        call: Call,
+        answer: impl Future<Output = Result<T, Errno>>,
+    ) -> Result<T, Errno> {
+        self.waited(async { self.frontend.prepare_retry(call, answer.await).await }).await
+    }
+
     /// Waits for the result of one of the client's own methods, which the frontend must see before
     /// the kernel does.
     async fn settled<T>(
@@ -65,7 +74,7 @@ impl Sent<'_> {
         call: Call,
         outcome: impl Future<Output = Result<T, Errno>>,
     ) -> Result<T, Errno> {
-        self.waited(async { self.frontend.settle(call, outcome.await) }).await
+        self.waited_by_path(call, async { self.frontend.settle(call, outcome.await) }).await
     }
 
     /// Shows the attributes of an answer to the oracle that watches them.
@@ -81,9 +90,10 @@ impl Sent<'_> {
     /// Waits for an answer with attributes.
     async fn waited_for_attributes(
         &self,
+        call: Call,
         answer: impl Future<Output = Result<Cacheable, Errno>>,
     ) -> Result<Cacheable, Errno> {
-        self.waited(async { self.shown(answer.await) }).await
+        self.waited_by_path(call, async { self.shown(answer.await) }).await
     }
 }
 
@@ -112,7 +122,7 @@ impl Kernel {
             sent.inline();
             return sent.shown(found);
         }
-        sent.waited_for_attributes(sent.frontend.lookup(call, name.as_bytes())).await
+        sent.waited_for_attributes(call, sent.frontend.lookup(call, name.as_bytes())).await
     }
 
     pub(super) async fn ask_attributes(
@@ -132,7 +142,7 @@ impl Kernel {
             sent.inline();
             return sent.shown(found);
         }
-        sent.waited_for_attributes(sent.frontend.getattr(call)).await
+        sent.waited_for_attributes(call, sent.frontend.getattr(call)).await
     }
 
     pub(super) async fn ask_probed(&self, ino: InodeId) -> Result<Cacheable, Errno> {
@@ -150,7 +160,7 @@ impl Kernel {
         let (sent, call) = self.begin(thread, Request::Setattr, ino).await;
         let call = call.through(handle);
         let set = SetAttr { kill_priv: set.size.is_some() && !self.is_root(thread), ..set };
-        sent.waited_for_attributes(sent.frontend.setattr(call, set)).await
+        sent.waited_for_attributes(call, sent.frontend.setattr(call, set)).await
     }
 
     pub(super) async fn ask_xattr(
@@ -235,7 +245,7 @@ impl Kernel {
         let kind = FileKind::Directory;
         let mode = CREATION_MODE;
         let new = NewNode { kind, mode, uid: 0, gid: 0, rdev: 0 };
-        sent.waited_for_attributes(sent.frontend.mkdir(call, name.as_bytes(), new)).await
+        sent.waited_for_attributes(call, sent.frontend.mkdir(call, name.as_bytes(), new)).await
     }
 
     pub(super) async fn ask_symlink(
@@ -248,7 +258,7 @@ impl Kernel {
         let (sent, call) = self.begin(thread, Request::Symlink, dir).await;
         let name = name.as_bytes();
         let target = target.as_bytes();
-        sent.waited_for_attributes(sent.frontend.symlink(call, name, target, 0, 0)).await
+        sent.waited_for_attributes(call, sent.frontend.symlink(call, name, target, 0, 0)).await
     }
 
     pub(super) async fn ask_link(
@@ -259,7 +269,7 @@ impl Kernel {
         name: &str,
     ) -> Result<Cacheable, Errno> {
         let (sent, call) = self.begin(thread, Request::Link, ino).await;
-        sent.waited_for_attributes(sent.frontend.link(call, dir, name.as_bytes())).await
+        sent.waited_for_attributes(call, sent.frontend.link(call, dir, name.as_bytes())).await
     }
 
     pub(super) async fn ask_unlink(
@@ -269,7 +279,7 @@ impl Kernel {
         name: &str,
     ) -> Result<(), Errno> {
         let (sent, call) = self.begin(thread, Request::Unlink, dir).await;
-        sent.waited(sent.frontend.unlink(call, name.as_bytes())).await
+        sent.waited_by_path(call, sent.frontend.unlink(call, name.as_bytes())).await
     }
 
     pub(super) async fn ask_rmdir(
@@ -279,7 +289,7 @@ impl Kernel {
         name: &str,
     ) -> Result<(), Errno> {
         let (sent, call) = self.begin(thread, Request::Rmdir, dir).await;
-        sent.waited(sent.frontend.rmdir(call, name.as_bytes())).await
+        sent.waited_by_path(call, sent.frontend.rmdir(call, name.as_bytes())).await
     }
 
     pub(super) async fn ask_rename(
@@ -291,7 +301,11 @@ impl Kernel {
     ) -> Result<(), Errno> {
         let (sent, call) = self.begin(thread, Request::Rename, dir).await;
         let [name, new_name] = [name, new_name].map(|name| Bytes::from(name.to_owned()));
-        sent.waited(sent.frontend.rename(call, name, (new_dir, new_name), flags, None)).await
+        sent.waited_by_path(
+            call,
+            sent.frontend.rename(call, name, (new_dir, new_name), flags, None),
+        )
+        .await
     }
 
     // ---- open files ----
@@ -310,7 +324,7 @@ impl Kernel {
             let (found, opened) = sent.frontend.create(call, name.as_bytes(), new).await?;
             sent.shown(Ok(found)).map(|found| (found, opened))
         };
-        sent.waited(answer).await
+        sent.waited_by_path(call, answer).await
     }
 
     /// Opens a file. O_TRUNC is not among the flags: the kernel truncates the file afterwards.
@@ -322,7 +336,7 @@ impl Kernel {
     ) -> Result<OpenedFile, Errno> {
         let (sent, call) = self.begin(thread, Request::Open, ino).await;
         let flags = flags & !(O_CREAT | O_EXCL | O_TRUNC);
-        sent.waited(sent.frontend.open(call, flags)).await
+        sent.waited_by_path(call, sent.frontend.open(call, flags)).await
     }
 
     pub(super) async fn ask_bytes(
@@ -410,7 +424,7 @@ impl Kernel {
             sent.inline();
             return sent.waited(async { opened }).await;
         }
-        sent.waited(sent.frontend.open_directory(call)).await
+        sent.waited_by_path(call, sent.frontend.open_directory(call)).await
     }
 
     /// The entries after `offset`, as many as fit into an answer, each with its time to live.

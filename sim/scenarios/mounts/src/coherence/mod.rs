@@ -17,6 +17,7 @@ mod names_made_anew;
 mod programs;
 mod racing_programs;
 mod removed_elsewhere;
+mod repeated_renames;
 mod replaced_under_open;
 mod replaced_unseen;
 mod share_races;
@@ -42,6 +43,8 @@ pub static SUBJECT: Subject = Subject {
         replaced_unseen::ENDED_REPEAT,
         replaced_unseen::SLOW_REPEAT,
         replaced_unseen::BETWEEN_LOOKUPS,
+        repeated_renames::AFTER_FAILED_OPEN,
+        repeated_renames::AFTER_LATE_ANSWER,
         attribute_age::SCENARIO,
         truncate_under_reader::SCENARIO,
         listed_while_renamed::SCENARIO,

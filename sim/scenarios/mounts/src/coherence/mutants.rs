@@ -262,12 +262,14 @@ pub(super) const ALL: &[Planted] = planted! {
         "a repeated open fails if the file is replaced again after the kernel has revalidated its name";
     SLOW_WALK_IS_NOT_FRESH in [slow_repeat_unseen 8]:
         "a repeated open fails if it has waited for a lock, and another directory is being replaced";
-    ENDED_WALK_TRUSTS_RENAME in [ended_repeat_unseen 2]:
-        "the target of a rename counts as a part of the repeated call that has ended before it";
+    ENDED_WALK_TRUSTS_RENAME in [rename_after_failed_open 4]:
+        "a rename succeeds twice if it has looked its source up after a call that ended unseen";
+    ENDED_CALL_HIDES_CACHED_SOURCE in [rename_after_failed_open 2]:
+        "a rename succeeds twice if it takes its source from the cache after a call that ended unseen";
+    LATE_ANSWER_RENEWS_FORMER_NAME in [rename_after_late_answer 4]:
+        "a rename succeeds twice, because a stalled thread has renewed its source after the expiry";
     REPEATED_WALK_GETS_STAND_IN in [replaced_directory_unseen 2]:
         "a repeated open fails if a directory in its path was renamed, and its parent is busy";
-    KERNEL_KEEPS_STAND_IN in [replaced_twice_unseen 4]:
-        "a repeated call looks its name up twice, and gets another stand-in if the file is replaced again";
     OLD_KERNEL_KEEPS_FORMER_NAME in [replaced_unseen 4]:
         "a rename succeeds twice on a kernel that cannot expire names";
     OPEN_PASSES_REPLACED_DIR in [racing_programs 8]:

@@ -127,8 +127,7 @@ async fn work(machine: Machine, is_old: bool, is_busy: bool) {
     let mut renamer = renaming.process();
     calm(renamer.mkdir("drafts").await);
     for path in (0..ROUNDS).flat_map(paths) {
-        let file = calm(renamer.open(&path, O_CREAT | O_RDWR).await);
-        calm(renamer.close(file).await);
+        create(&mut renamer, &path).await;
     }
     sync_names(&mut renamer).await;
 
@@ -161,7 +160,14 @@ async fn keep_busy(kernel: &Arc<Kernel>, prefix: &str) {
     }
 }
 
-async fn sync_names(process: &mut Process) {
+/// Creates an empty file.
+pub(super) async fn create(process: &mut Process, path: &str) {
+    let file = calm(process.open(path, O_CREAT | O_RDWR).await);
+    calm(process.close(file).await);
+}
+
+/// Waits until the masters have the changes of the root directory.
+pub(super) async fn sync_names(process: &mut Process) {
     let dir = calm(process.opendir("").await);
     calm(process.fsync(dir).await);
     calm(process.close(dir).await);
@@ -222,8 +228,7 @@ async fn open_beside_removed_links(machine: Machine) {
         calm(remover.mkdir(&dir).await);
         calm(remover.mkdir(&format!("{dir}/in")).await);
         for path in [&removed, &other] {
-            let file = calm(remover.open(path, O_CREAT | O_RDWR).await);
-            calm(remover.close(file).await);
+            create(&mut remover, path).await;
         }
         calm(remover.link(&removed, &kept).await);
         for path in [&format!("{dir}/in"), &removed, &other] {
@@ -264,8 +269,7 @@ async fn stat_beside_replacements(machine: Machine) {
         let [name, first, second] =
             ["file", "first", "second"].map(|it| format!("{dir}{it}{round}"));
         for path in [&first, &second] {
-            let file = calm(renamer.open(path, O_CREAT | O_RDWR).await);
-            calm(renamer.close(file).await);
+            create(&mut renamer, path).await;
             calm(user.stat(path).await);
         }
         calm(renamer.rename(&first, &name).await);
@@ -293,8 +297,7 @@ async fn use_beside_replacements(machine: Machine) {
 
     let names = |round| ["file", "first", "second"].map(|it| format!("{it}{round}"));
     for path in (0..ROUNDS * 4).flat_map(names) {
-        let file = calm(renamer.open(&path, O_CREAT | O_RDWR).await);
-        calm(renamer.close(file).await);
+        create(&mut renamer, &path).await;
     }
     sync_names(&mut renamer).await;
 
@@ -340,8 +343,7 @@ async fn open_slowly(machine: Machine) {
         for dir in [&files, &dirs, &removed, &other] {
             calm(remover.mkdir(dir).await);
         }
-        let file = calm(remover.open(&link, O_CREAT | O_RDWR).await);
-        calm(remover.close(file).await);
+        create(&mut remover, &link).await;
         calm(remover.link(&link, &kept).await);
         for path in [&link, &removed, &other] {
             calm(user.stat(path).await);
@@ -385,8 +387,7 @@ async fn use_below_replaced_directories(machine: Machine) {
     };
     for dir in (0..ROUNDS).flat_map(dirs) {
         calm(renamer.mkdir(&dir).await);
-        let file = calm(renamer.open(&format!("{dir}/file"), O_CREAT | O_RDWR).await);
-        calm(renamer.close(file).await);
+        create(&mut renamer, &format!("{dir}/file")).await;
     }
     sync_names(&mut renamer).await;
 
@@ -428,8 +429,7 @@ async fn rename_after_failed_opens(machine: Machine) {
     let names = |round| ["file", "link", "job", "claimed"].map(|it| format!("{it}{round}"));
     for [file, link, job, _] in (0..ROUNDS).map(names) {
         for path in [&file, &job] {
-            let file = calm(renamer.open(path, O_CREAT | O_RDWR).await);
-            calm(renamer.close(file).await);
+            create(&mut renamer, path).await;
         }
         calm(renamer.link(&file, &link).await);
     }
