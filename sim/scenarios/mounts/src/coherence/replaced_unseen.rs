@@ -9,7 +9,7 @@ use mooseng_core::errno::Errno;
 use mooseng_sim_support::calm_day::{CalmDay, Machine};
 use mooseng_sim_support::files::calm;
 use mooseng_sim_world::failure::{Oracle, violation};
-use mooseng_sim_world::kernel::{Kernel, O_CREAT, O_RDWR, Process};
+use mooseng_sim_world::kernel::{Kernel, O_CREAT, O_RDONLY, O_RDWR, Process};
 use mooseng_sim_world::scenario::Scenario;
 use mooseng_sim_world::stats;
 use std::sync::Arc;
@@ -160,6 +160,15 @@ async fn keep_busy(kernel: &Arc<Kernel>, prefix: &str) {
     }
 }
 
+/// Makes calls, after some of which the kernel evicts its expired names.
+async fn evict_names(kernel: &Arc<Kernel>) {
+    let process = kernel.process();
+    loop {
+        calm(process.stat(".").await);
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
 /// Creates an empty file.
 pub(super) async fn create(process: &mut Process, path: &str) {
     let file = calm(process.open(path, O_CREAT | O_RDWR).await);
@@ -257,7 +266,9 @@ async fn stat_beside_replacements(machine: Machine) {
     let renaming = Kernel::new(machine.mount().await, ttl, machine.rng("renaming"));
     let using = Kernel::new(machine.mount().await, ttl, machine.rng("using"));
     using.shows_calls.store(false, Relaxed);
-    let (mut renamer, user) = (renaming.process(), using.process());
+    // During the stall the kernel may evict the stand-in's name, so the next lookup locks the directory.
+    using.repeats_after_ms.store(40, Relaxed);
+    let (mut renamer, mut user) = (renaming.process(), using.process());
     let mut rng = machine.rng("delays");
 
     for round in 0..ROUNDS * 2 {
@@ -272,14 +283,22 @@ async fn stat_beside_replacements(machine: Machine) {
             create(&mut renamer, path).await;
             calm(user.stat(path).await);
         }
+        // An open file stays in the kernel, so the mount remembers its former name.
+        let kept = calm(user.open(&second, O_RDONLY).await);
         calm(renamer.rename(&first, &name).await);
 
-        let replace_after = Duration::from_millis(rng.below(30));
+        let replace_after = Duration::from_millis(rng.below(80));
         let replaces = async {
             tokio::time::sleep(replace_after).await;
             calm(renamer.rename(&second, &name).await);
         };
-        tokio::join!(async { calm(user.stat(&name).await) }, replaces);
+        let stats = async { tokio::join!(async { calm(user.stat(&name).await) }, replaces) };
+        tokio::select! {
+            biased;
+            _ = stats => {}
+            () = evict_names(&using) => {}
+        }
+        calm(user.close(kept).await);
         stats::count(stats::OPERATIONS);
     }
 }
@@ -396,14 +415,20 @@ async fn use_below_replaced_directories(machine: Machine) {
             let [current, next] = dirs(round);
             let path = format!("{current}/file");
             calm(user.stat(&path).await);
-            calm(user.stat(&next).await);
+            // An open directory stays in the kernel, so the mount remembers its former name.
+            let kept = calm(user.opendir(&next).await);
             calm(renamer.unlink(&path).await);
             calm(renamer.rename(&next, &current).await);
             sync_names(&mut renamer).await;
 
+            // After a long stall the kernel has evicted the path, so its lookups lock the parent.
+            let stall_ms = if round % 8 < 4 { 0 } else { ttl.as_millis() as u64 + 100 };
+            using.repeats_after_ms.store(stall_ms, Relaxed);
             open_or_chmod(&mut user, &path, round).await;
+            using.repeats_after_ms.store(0, Relaxed);
 
             check_rename_is_refused(&mut user, &next, &current).await;
+            calm(user.closedir(kept).await);
             stats::count(stats::OPERATIONS);
         }
     };
