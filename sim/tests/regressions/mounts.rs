@@ -37,12 +37,18 @@ pub const ALL: &[Regression] = regressions! {
         Bug("REPEATED_NOTICE_DROPS_PAGES");
     the_kernel_counts_a_removed_name_once in linked_after_unlink:
         Bug("REMOVAL_COUNTS_TWICE");
-    the_kernel_counts_a_slow_removal_once in linked_after_unlink:
+    the_kernel_counts_a_slow_removal_once in linked_after_slow_unlink:
         Bug("SLOW_REMOVAL_COUNTS_TWICE");
     the_kernel_counts_the_removal_of_an_evicted_name_once in linked_after_unlink:
         Bug("FORGOTTEN_NAME_COUNTS_TWICE");
     a_replaced_stand_in_lowers_the_link_count in linked_after_unlink:
         Bug("STAND_IN_COUNTS_REMOVAL");
+    a_cached_source_counts_after_a_call_has_ended_unseen in rename_after_failed_open:
+        Bug("ENDED_CALL_HIDES_CACHED_SOURCE");
+    a_looked_up_source_counts_after_a_call_has_ended_unseen in rename_after_failed_open:
+        Bug("ENDED_WALK_TRUSTS_RENAME");
+    a_late_answer_does_not_renew_a_former_name in rename_after_late_answer:
+        Bug("LATE_ANSWER_RENEWS_FORMER_NAME");
     a_truncated_file_lingers_after_its_removal in cut_then_removed:
         Bug("PURGE_OF_CUTS_ENDS_LINGERING");
     a_job_that_waits_for_the_majority_hides_no_outage in outage_during_job:

@@ -8,7 +8,7 @@
 use mooseng_sim_support::calm_day::{CalmDay, Machine};
 use mooseng_sim_support::files::calm;
 use mooseng_sim_world::failure::{Oracle, violation};
-use mooseng_sim_world::kernel::Kernel;
+use mooseng_sim_world::kernel::{Kernel, Process};
 use mooseng_sim_world::rng::Ratio;
 use mooseng_sim_world::scenario::Scenario;
 use mooseng_sim_world::{plan, stats};
@@ -22,6 +22,21 @@ pub const SCENARIO: Scenario = Scenario {
     limit: Duration::from_secs(300),
     must_count: &[stats::OPERATIONS],
     run: |seed| Box::pin(run(seed)),
+};
+
+pub const SLOW_REMOVAL: Scenario = Scenario {
+    name: "linked_after_slow_unlink",
+    about: "the removal of a second name waits for a stopped mount, while the first one is cached",
+    seeds: 2,
+    run: |seed| {
+        Box::pin(async move {
+            let day = CalmDay::new(seed).clients(2).shares(true).production_limits().begin().await;
+            day.program(2, neighbour);
+            let program = day.program(1, remove_slowly);
+            program.ends(Duration::from_secs(200), "the program does not end").await;
+        })
+    },
+    ..SCENARIO
 };
 
 /// So long the other mount is stopped.
@@ -62,12 +77,7 @@ async fn work(machine: Machine, has_neighbour: bool) {
     let file = calm(looker.open("/a/file", libc::O_CREAT | libc::O_RDWR).await);
     for round in 0..200 {
         let second = format!("/b/{round}");
-        if let Err(errno) = linker.link("/a/file", &second).await {
-            violation(
-                Oracle::CacheCoherence,
-                format!("a file that has a name cannot be linked: {errno}"),
-            );
-        }
+        link_or_fail(&linker, "/a/file", &second).await;
         // The rename makes the kernel ask for the file's attributes again.
         calm(linker.rename(&second, "/b/second").await);
         calm(linker.symlink("nothing", "/b/other").await);
@@ -109,5 +119,52 @@ async fn work(machine: Machine, has_neighbour: bool) {
             );
         }
         stats::count(stats::OPERATIONS);
+    }
+}
+
+/// Each round has a new file and begins with a rest, so that both mounts share what they have cached.
+async fn remove_slowly(machine: Machine) {
+    const REST: Duration = Duration::from_secs(3);
+    let ttl = machine.config.limits.attr_ttl;
+    let kernel = Kernel::with_version(machine.mount().await, ttl, machine.rng("kernel"), false);
+    let (linker, mut looker) = (kernel.process(), kernel.process());
+    calm(linker.mkdir("/a").await);
+    calm(linker.mkdir("/b").await);
+
+    for round in 0..8 {
+        let [first, draft, third] = ["first", "draft", "third"].map(|it| format!("/a/{it}{round}"));
+        let file = calm(looker.open(&first, libc::O_CREAT | libc::O_RDWR).await);
+        calm(linker.link(&first, &draft).await);
+        sleep(REST).await;
+        calm(linker.stat(&first).await);
+        // The rename makes the kernel ask for the file's attributes again.
+        calm(linker.rename(&draft, "/b/second").await);
+        sleep(REST).await;
+
+        machine.world().pause("c2");
+        let look = async {
+            sleep(STOP / 6).await;
+            calm(looker.fstat(file).await);
+        };
+        let resume = async {
+            sleep(STOP).await;
+            machine.world().resume("c2");
+        };
+        let remove = async { calm(linker.unlink("/b/second").await) };
+        futures_util::future::join3(remove, look, resume).await;
+
+        link_or_fail(&linker, &first, &third).await;
+        calm(looker.close(file).await);
+        stats::count(stats::OPERATIONS);
+    }
+}
+
+/// O20: a file that has a name can be linked.
+async fn link_or_fail(linker: &Process, path: &str, to: &str) {
+    if let Err(errno) = linker.link(path, to).await {
+        violation(
+            Oracle::CacheCoherence,
+            format!("a file that has a name cannot be linked: {errno}"),
+        );
     }
 }

@@ -77,6 +77,7 @@ pub static SUBJECT: Subject = Subject {
         takeovers::FAILED,
         cut_then_removed::SCENARIO,
         linked_after_unlink::SCENARIO,
+        linked_after_unlink::SLOW_REMOVAL,
         racing_programs::SCENARIO,
     ],
     planted: mutants::ALL,

@@ -244,7 +244,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "the kernel counts a removal twice if the client's cache has dropped the name";
     STAND_IN_COUNTS_REMOVAL in [linked_after_unlink 20]:
         "a file keeps its link count if a rename has replaced a stand-in for one of its names";
-    SLOW_REMOVAL_COUNTS_TWICE in [linked_after_unlink 6]:
+    SLOW_REMOVAL_COUNTS_TWICE in [linked_after_slow_unlink 2]:
         "the kernel counts the removal of a name twice if the removal waits for a stopped mount";
     SUCCESSOR_FORGETS_LOST_LOCK in [takeovers 200]:
         "after a takeover a descriptor writes although its lock was lost";
@@ -252,7 +252,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "a rename succeeds without the mount, because the kernel has found one inode under both names";
     FRESH_NAME_STAYS_DOUBTFUL in [link_removed_unseen 8]:
         "an open gets a second ESTALE after another mount has removed another name of its file";
-    REPEATED_CALL_GETS_STAND_IN in [replaced_unseen 4]:
+    REPEATED_CALL_GETS_STAND_IN in [replaced_between_lookups 2]:
         "a call fails on a file that another mount has replaced, if the mount cannot see system calls";
     CHECK_OF_PARENT_ENDS_REPEAT in [replaced_twice_unseen 4]:
         "such a call fails if the kernel checks the permissions of a parent when it repeats the call";
