@@ -3,7 +3,7 @@
 //! notice comes.
 
 use super::cached_names::CachedNames;
-use super::{Call, Frontend};
+use super::{Call, Frontend, export};
 use crate::cache::truncated_tail::APPLIED_AFTER;
 use crate::cache::validity::Fact;
 use bytes::Bytes;
@@ -198,13 +198,14 @@ impl Frontend {
             Standing::Stale => return Duration::ZERO,
             Standing::Unshared => {
                 let ttl = self.ttl.min(self.client.cache.timed_for(dir, ino));
-                let Some(name) = name.filter(|_| !ttl.is_zero()) else { return ttl };
+                let is_cached = |name: &(_, _)| !ttl.is_zero() && !export::is_dots(name.1);
+                let Some(name) = name.filter(is_cached) else { return ttl };
                 promises.cached_names.add(ino);
                 drop(promises);
                 if guard!(LATE_ANSWER_RENEWS_FORMER_NAME, true) {
                     self.revoker.unapplied.answers(call.caller.thread, now);
                 }
-                self.view.times(ino, name, ttl);
+                self.view.times(attr, name, ttl);
                 return ttl;
             }
             _ if self.client.session.leases.is_leaving.load(Ordering::Relaxed) => {

@@ -127,6 +127,24 @@ impl Shard {
     fn given(&self, ino: InodeId) -> &[GivenName] {
         self.records.get(&ino).map_or(&[], |known| &known.given)
     }
+
+    /// Adds or renews a name; `None` if the kernel does not have the inode.
+    fn give(&mut self, attr: &Attr, name: (InodeId, &[u8])) -> Option<&mut GivenName> {
+        let given = &mut self.records.get_mut(&InodeId(attr.inode))?.given;
+        if let Some(at) = given.iter().position(|it| it.is(name)) {
+            given[at].change = attr.change;
+            given[at].is_expiring = false;
+            return given.get_mut(at);
+        }
+
+        if given.len() == NAMES_MAX {
+            given.remove(0);
+        }
+        let name = (name.0, Bytes::copy_from_slice(name.1));
+        let timed = TimeToLive::default();
+        given.reserve_exact(1);
+        Some(given.push_mut(GivenName { name, change: attr.change, timed, is_expiring: false }))
+    }
 }
 
 /// Which records may end before the kernel has dropped their inode.
@@ -243,33 +261,17 @@ impl KernelView {
 
     /// Records that the kernel gets this name with these attributes.
     pub fn gives(&self, attr: &Attr, name: (InodeId, &[u8])) {
-        let ino = InodeId(attr.inode);
-        let mut shard = self.shard(ino);
-        let Some(Known { given, .. }) = shard.records.get_mut(&ino) else { return };
-        if let Some(known) = given.iter_mut().find(|it| it.is(name)) {
-            known.change = attr.change;
-            known.is_expiring = false;
-            return;
-        }
-
-        if given.len() == NAMES_MAX {
-            given.remove(0);
-        }
-        let name = (name.0, Bytes::copy_from_slice(name.1));
-        given.reserve_exact(1);
-        let timed = TimeToLive::default();
-        given.push(GivenName { name, change: attr.change, timed, is_expiring: false });
+        self.shard(InodeId(attr.inode)).give(attr, name);
     }
 
-    /// Records that the kernel may cache a name for this long without a promise.
-    pub fn times(&self, ino: InodeId, name: (InodeId, &[u8]), ttl: Duration) {
-        let mut shard = self.shard(ino);
-        let given = shard.records.get_mut(&ino).map(|known| &mut known.given);
-        if let Some(found) = given.and_then(|given| given.iter_mut().find(|it| it.is(name))) {
+    /// The same for a name that the kernel may cache for this long without a promise. An expiry that
+    /// has begun since [`KernelView::gives`] does not cover this answer.
+    pub fn times(&self, attr: &Attr, name: (InodeId, &[u8]), ttl: Duration) {
+        if let Some(given) = self.shard(InodeId(attr.inode)).give(attr, name) {
             let answered = now();
             // The time begins only when the kernel applies the answer.
-            let until = found.timed.until.max(answered + ttl + APPLIED_AFTER);
-            found.timed = TimeToLive { answered, until };
+            let until = given.timed.until.max(answered + ttl + APPLIED_AFTER);
+            given.timed = TimeToLive { answered, until };
         }
     }
 
