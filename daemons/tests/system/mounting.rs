@@ -335,11 +335,22 @@ fn a_mount_says_what_it_waits_for() {
 /// Mounts in a new PID namespace, as in a container. The kernel gives all callers of this mount the
 /// thread id 0.
 pub fn mount_in_container(cluster: &Cluster, name: &str) -> Mount {
+    mount_through(cluster, name, &["unshare", "--pid", "--fork", "--kill-child"])
+}
+
+/// Mounts without the right to trace, so that the mount cannot see its callers' system calls.
+pub fn mount_without_tracing(cluster: &Cluster, name: &str) -> Mount {
+    mount_through(cluster, name, &["setpriv", "--bounding-set=-sys_ptrace", "--inh-caps=-all"])
+}
+
+/// Mounts through a command that runs its last arguments.
+fn mount_through(cluster: &Cluster, name: &str, wrapper: &[&str]) -> Mount {
     let dir = cluster.temp.dir(name);
-    let mut command = Command::new("unshare");
-    command.args(["--pid", "--fork", "--kill-child"]).arg(program("mooseng-mount"));
+    let mut command = Command::new(wrapper[0]);
+    command.args(&wrapper[1..]).arg(program("mooseng-mount"));
     command.arg(cluster.masters_flag()).arg(&dir).arg("--foreground");
-    let daemon = Daemon::start(name, &mut command, &cluster.temp.path().join("container.log"));
+    let log = cluster.temp.path().join(format!("{name}.log"));
+    let daemon = Daemon::start(name, &mut command, &log);
     until("the mount is up", 30, || mounted(&dir).then_some(()));
     Mount { dir, daemon: Some(daemon) }
 }

@@ -257,6 +257,46 @@ fn two_mounts_move_a_directory_in_quick_turns() {
     }
 }
 
+/// The first attempt of the open finds its file removed, and the kernel ends the second one with ENOTDIR.
+/// So the next lookup of that file's name looks like a part of the open, but is for the rename.
+#[test]
+fn a_rename_after_a_failed_open_does_not_succeed_twice() {
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("twice", Options::new(1, 2).limit("share_blocks_max", 0));
+    let rival = cluster.mount("rival");
+    let blind = crate::mounting::mount_without_tracing(&cluster, "blind");
+    let sync = || File::open(&rival.dir).unwrap().sync_all().unwrap();
+    let names = |queue| ["dir", "link", queue].map(|it| format!("{queue}/{it}"));
+
+    // The source is beside the target, and then in another directory.
+    for [dir, _, queue] in ["dir", "other"].map(names) {
+        fs::create_dir_all(rival.path(&dir)).unwrap();
+        fs::create_dir_all(rival.path(&queue)).unwrap();
+        symlink("dir", rival.path(&dir).with_file_name("link")).unwrap();
+        fs::write(rival.path(&dir).join("claimed"), "").unwrap();
+        fs::write(rival.path(&queue).join("job"), "").unwrap();
+    }
+    sync();
+
+    for [dir, link, queue] in ["dir", "other"].map(names) {
+        let [claimed, by_link] = [&dir, &link].map(|it| format!("{it}/claimed"));
+        let job = format!("{queue}/job");
+        fs::metadata(blind.path(&by_link)).unwrap();
+        fs::remove_file(rival.path(&claimed)).unwrap();
+        fs::remove_file(rival.path(&link)).unwrap();
+        fs::write(rival.path(&link), "").unwrap();
+        sync();
+        File::open(blind.path(&by_link)).unwrap_err();
+
+        fs::metadata(blind.path(&job)).unwrap();
+        fs::rename(rival.path(&job), rival.path(&claimed)).unwrap();
+        sync();
+        let again = fs::rename(blind.path(&job), blind.path(&claimed));
+        assert_eq!(again.map_err(|error| error.kind()), Err(io::ErrorKind::NotFound), "{job}");
+    }
+}
+
 #[test]
 fn what_another_mount_makes_anew_is_used_at_once() {
     let _turn = turn();
