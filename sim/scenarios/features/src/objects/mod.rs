@@ -85,7 +85,7 @@ const REFUSED: Scenario = Scenario {
     name: "refused_objects",
     about: "the masters refuse the bytes of every second small object, and gateways store them again",
     seeds: 2,
-    must_count: &[STORED],
+    must_count: &[STORED, "fault: point client: commit of a small object refused"],
     run: |seed| Box::pin(run(seed, Trouble::Refusals)),
     ..SCENARIO
 };
