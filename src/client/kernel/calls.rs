@@ -7,6 +7,7 @@
 //! client passes through it on its way to the kernel.
 
 mod fresh_paths;
+mod sources;
 mod turns;
 mod unnumbered;
 
@@ -22,7 +23,9 @@ use mooseng_core::ids::InodeId;
 use mooseng_core::pb::FileKind;
 use mooseng_core::seam::{Mono, Mutex, now};
 use mooseng_core::{guard, shrunk};
-use std::collections::{BTreeMap, VecDeque};
+pub(super) use sources::PossibleSources;
+use sources::RenameSources;
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -38,8 +41,6 @@ const KNOWN_CALL_MAX: Duration = Duration::from_secs(3600);
 const ENTRIES_BEFORE_CLEANUP: usize = 256;
 /// Most parents that are followed. Outdated names could form a cycle.
 pub(super) const DEPTH_MAX: usize = 64;
-/// A rename looks up two names, and each at most twice.
-const RENAME_LOOKUPS: usize = 4;
 
 /// The system call that a request belongs to.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +65,11 @@ impl Call {
     /// The call, which uses this open file to ask for attributes or to change them.
     pub fn through(self, handle: Option<Handle>) -> Call {
         Call { handle, ..self }
+    }
+
+    /// Whether the request changes a name, so that the kernel keeps a directory locked until the answer.
+    pub(super) fn locks_directory(self) -> bool {
+        way(self.kind) == Way::Name
     }
 }
 
@@ -277,24 +283,12 @@ struct Retry {
     kind: Kind,
     /// The name that led to that request's inode, until the thread looks it up again.
     stale_name: Option<Name>,
-    /// The names that the thread has found last, all of them since `began`.
-    found: VecDeque<Name>,
-    /// When the thread got ESTALE. If it is in a rename, it has got the source since then.
-    began: Mono,
     /// When the request got ESTALE, or the end of the latest wait for the masters.
     since: Mono,
     /// The name of the latest lookup, if that found nothing.
     absent: Option<Absent>,
     /// When the latest request of the second attempt arrived.
     asked: Mono,
-}
-
-/// What is known of the source that a thread may hold, if it is renaming something.
-pub(super) struct PossibleSources {
-    /// The thread has got its source since this time.
-    pub since: Mono,
-    /// The source is one of these names, unless the kernel has taken it from its cache.
-    pub looked_up: Vec<Name>,
 }
 
 /// A name that a lookup has not found.
@@ -343,6 +337,7 @@ pub struct Callers {
     /// The same for threads with the number 0.
     pub(super) unnumbered: Unnumbered,
     fresh_paths: FreshPaths,
+    pub(super) sources: RenameSources,
 }
 
 impl Callers {
@@ -352,28 +347,19 @@ impl Callers {
         self.retries.lock().values().any(is_young) || self.unnumbered.during(|_| ()).is_some()
     }
 
-    /// The sources that the thread of this lookup may hold. `None` unless the lookup may belong to a
-    /// second attempt that a stand-in of this kind would fail.
-    pub(super) fn possible_sources(&self, call: Call, kind: FileKind) -> Option<PossibleSources> {
-        let retries = (call.attempt == Attempt::Second).then(|| self.retries.lock())?;
-        let retry = retries.get(&call.caller.thread)?;
+    /// Whether this lookup may belong to a second attempt that a stand-in of this kind would fail.
+    pub(super) fn fails_by_stand_in(&self, call: Call, kind: FileKind) -> bool {
         // A stand-in harms a rename only as a directory in its paths.
-        (retry.kind != Kind::Rename || kind == FileKind::Directory)
-            .then(|| PossibleSources { since: retry.began, looked_up: retry.found.clone().into() })
+        let is_harmed = |retry: &Retry| retry.kind != Kind::Rename || kind == FileKind::Directory;
+        call.attempt == Attempt::Second
+            && self.retries.lock().get(&call.caller.thread).is_some_and(is_harmed)
     }
 
     /// Records the inode that the kernel gets for a name.
     pub(super) fn has_found(&self, call: Call, (dir, name): (InodeId, &[u8]), ino: InodeId) {
-        if call.kind != Kind::Lookup {
-            return;
-        }
-
-        self.fresh_paths.finds(call.caller.thread, ino);
-        if self.any_retries()
-            && let Some(retry) = self.retries.lock().get_mut(&call.caller.thread)
-        {
-            retry.found.truncate(RENAME_LOOKUPS - 1);
-            retry.found.push_front((dir, Bytes::copy_from_slice(name)));
+        if call.kind == Kind::Lookup {
+            self.fresh_paths.finds(call.caller.thread, ino);
+            self.sources.finds(call.caller.thread, dir, name);
         }
     }
 
@@ -385,10 +371,10 @@ impl Callers {
         }
 
         self.fresh_paths.goes_on(thread);
+        self.sources.begin(thread);
         if let Some(retry) = self.retries.lock().get_mut(&thread) {
-            retry.began = now();
-            retry.since = retry.began;
-            retry.asked = retry.began;
+            retry.since = now();
+            retry.asked = retry.since;
         }
     }
 
@@ -454,15 +440,7 @@ impl Callers {
             all.retain(|_, retry| retry.is_recent());
         }
         let now = now();
-        let retry = Retry {
-            kind,
-            stale_name,
-            found: VecDeque::new(),
-            began: now,
-            since: now,
-            absent: None,
-            asked: now,
-        };
+        let retry = Retry { kind, stale_name, since: now, absent: None, asked: now };
         all.insert(caller, retry);
         self.count.store(all.len(), Relaxed);
     }

@@ -68,14 +68,10 @@ impl Frontend {
         mut former: Vec<Name>,
     ) -> Option<Cacheable> {
         let is_target = self.cache.is_rename_target(call.caller.thread, name).await;
-        let mut wait = FIRST_WAIT;
-        // A stand-in would fail a second attempt. But what looks like one may be the thread's next
-        // call, so every name still counts that could be the source of a rename.
         if is_target.is_none()
-            && let Some(sources) = self.callers.possible_sources(call, attr.kind())
+            && let Some(sources) = self.callers.sources.of(call.caller.thread)
         {
             former.retain(|name| self.may_be_source(InodeId(attr.inode), name, &sources));
-            wait = LAST_WAIT;
         }
         if is_target != Some(false) {
             former = self.without_true_links(attr, former).await;
@@ -93,7 +89,8 @@ impl Frontend {
             Some(false) => return None,
             Some(true) => RENAME_TTL,
             None => {
-                timeout(wait, expired).await.err()?;
+                let is_last = self.callers.fails_by_stand_in(call, attr.kind());
+                timeout(if is_last { LAST_WAIT } else { FIRST_WAIT }, expired).await.err()?;
                 Duration::ZERO
             }
         };
@@ -106,8 +103,10 @@ impl Frontend {
     }
 
     fn may_be_source(&self, ino: InodeId, name: &Name, sources: &PossibleSources) -> bool {
+        let is_usable = |cached| sources.since <= self.revoker.usable_until(&cached);
+        let is_cached = self.view.cached(ino, name).is_some_and(is_usable);
         guard!(ENDED_WALK_TRUSTS_RENAME, sources.looked_up.contains(name))
-            || guard!(ENDED_CALL_HIDES_CACHED_SOURCE, sources.since <= self.usable_until(ino, name))
+            || guard!(ENDED_CALL_HIDES_CACHED_SOURCE, is_cached)
     }
 
     /// Leaves out the names that still lead to the file. A rename between them changes nothing.
@@ -131,18 +130,18 @@ impl Frontend {
     pub(super) fn expire_names(
         &self,
         attr: &Attr,
-        mut names: Vec<Name>,
+        names: Vec<Name>,
         is_target: Option<bool>,
     ) -> impl Future<Output = ()> + use<> {
         let ino = InodeId(attr.inode);
-        names.retain(|name| self.view.begin_expiry(ino, name) || is_target.is_none());
-        let tasks = Vec::from_iter(names.into_iter().map(|name| {
-            let is_replaced = self.given_as(&name).is_some_and(|other| other != ino);
+        let names = names.iter().filter_map(|name| self.view.cached(ino, name));
+        let names = names.filter(|cached| self.view.begin_expiry(cached) || is_target.is_none());
+        let tasks = Vec::from_iter(names.map(|cached| {
+            let is_replaced = self.given_as(&cached.name).is_some_and(|other| other != ino);
             let (view, revoker) = (self.view.clone(), self.revoker.clone());
-            let answered = view.timed(ino, &name).answered;
             self.client.runtime.spawn(async move {
-                if revoker.expire(&name, answered, !is_replaced).await || is_replaced {
-                    view.end_expiry(ino, &name);
+                if revoker.expire(&cached, !is_replaced).await || is_replaced {
+                    view.withdraw(&cached);
                 }
             })
         }));

@@ -7,7 +7,6 @@
 //! [`KernelCache`].
 
 mod cached_listings;
-mod cached_names;
 mod calls;
 mod directories;
 mod entries;
@@ -149,7 +148,7 @@ impl Frontend {
         let view = Arc::<KernelView>::default();
         let files = Files::new(client.clone(), cache.clone(), view.clone());
         let listings = Arc::new(Listings::new(cache.clone()));
-        let revoker = Arc::new(Revoker::new(cache.clone()));
+        let revoker = Arc::new(Revoker::new(cache.clone(), view.clone()));
         client.cache.shares.add_above(Arc::<Listings>::downgrade(&listings));
         client.cache.shares.add_above(Arc::<Revoker>::downgrade(&revoker));
         Frontend {

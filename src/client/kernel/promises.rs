@@ -2,7 +2,6 @@
 //! time, so the client records each such promise, and [`super::revoking`] takes it back when a
 //! notice comes.
 
-use super::cached_names::CachedNames;
 use super::{Call, Frontend, export};
 use crate::cache::truncated_tail::APPLIED_AFTER;
 use crate::cache::validity::Fact;
@@ -56,7 +55,8 @@ pub(super) struct Promises {
     pub names: BTreeMap<Name, Promise>,
     /// Number of revocations so far.
     pub revocations: u64,
-    pub cached_names: CachedNames,
+    /// Directories whose names get no time to live, each until this time.
+    suspended: BTreeMap<InodeId, Mono>,
     pruned_above: usize,
     /// When the latest promise of a name ended that has been pruned.
     pruned_until: Mono,
@@ -95,6 +95,13 @@ impl Promises {
     /// Until when the kernel may have relied on a promise of this name.
     pub fn name_until(&self, name: &Name) -> Mono {
         self.names.get(name).map_or(Mono(0), |promise| promise.until).max(self.pruned_until)
+    }
+
+    /// Lets the kernel cache no name in a directory until this time.
+    pub fn suspend(&mut self, dir: InodeId, until: Mono) {
+        self.suspended.retain(|_, until| now() < *until);
+        let end = self.suspended.entry(dir).or_default();
+        *end = until.max(*end);
     }
 
     fn add(&mut self, attr: &Attr, name: Option<(InodeId, &[u8])>, at: Mono, ttl: Duration) {
@@ -189,7 +196,7 @@ impl Frontend {
         // the promise.
         let mut promises = self.revoker.promises.lock();
         let now = now();
-        if dir.is_some_and(|dir| promises.cached_names.is_suspended_in(dir, now)) {
+        if dir.and_then(|dir| promises.suspended.get(&dir)).is_some_and(|until| now < *until) {
             return Duration::ZERO;
         }
         let has_room =
@@ -200,7 +207,6 @@ impl Frontend {
                 let ttl = self.ttl.min(self.client.cache.timed_for(dir, ino));
                 let is_cached = |name: &(_, _)| !ttl.is_zero() && !export::is_dots(name.1);
                 let Some(name) = name.filter(is_cached) else { return ttl };
-                promises.cached_names.add(ino);
                 drop(promises);
                 if guard!(LATE_ANSWER_RENEWS_FORMER_NAME, true) {
                     self.revoker.unapplied.answers(call.caller.thread, now);
@@ -219,8 +225,11 @@ impl Frontend {
         };
         promises.add(attr, name, now, ttl);
         if name.is_some() {
-            promises.cached_names.add(ino);
             self.revoker.unapplied.answers(call.caller.thread, now);
+        }
+        drop(promises);
+        if let Some(name) = name.filter(|name| !export::is_dots(name.1)) {
+            self.view.promises(attr, name);
         }
         ttl
     }

@@ -17,7 +17,7 @@
 
 use super::promises::{Name, Promise, Promises};
 use super::unapplied::Unapplied;
-use super::view::CachedName;
+use super::view::{CachedName, KernelView};
 use super::{KernelCache, NameChange};
 use crate::cache::shares::{Revoke, Revoked};
 use crate::cache::truncated_tail::APPLIED_AFTER;
@@ -53,6 +53,7 @@ pub(super) struct Revoker {
     /// Whether the kernel can expire a name without detaching what is mounted below it.
     pub can_expire: AtomicBool,
     cache: Arc<dyn KernelCache>,
+    view: Arc<KernelView>,
     /// Requests under way for which the kernel has locked a directory.
     locks: Mutex<Vec<DirLock>>,
     /// Inodes that the kernel may reach by a name that is gone, each with its number of [`Doubt`]s
@@ -125,6 +126,8 @@ impl Drop for Wait<'_> {
 #[derive(Default)]
 struct InDir {
     names: Vec<(Bytes, NameChange)>,
+    /// Those of them that are gone, each with its inode.
+    gone: Vec<(Bytes, InodeId)>,
     /// The inodes of these names, and [`ALL_PATHS`] if paths lead on through one.
     named: Vec<InodeId>,
     /// Inodes that the kernel may be about to add from an answer about this directory.
@@ -169,7 +172,7 @@ impl Plan {
         promise.revoked_by = self.number;
         let dir = self.dirs.entry(*dir).or_default();
         match change {
-            Some(NameChange::Gone) => {}
+            Some(NameChange::Gone) => dir.gone.push((name.clone(), promise.other)),
             Some(NameChange::Expired) => dir.answered = dir.answered.max(promise.at),
             None => dir.not_before = dir.not_before.max(promise.until),
         }
@@ -200,10 +203,10 @@ impl Plan {
 }
 
 impl Revoker {
-    pub fn new(cache: Arc<dyn KernelCache>) -> Revoker {
+    pub fn new(cache: Arc<dyn KernelCache>, view: Arc<KernelView>) -> Revoker {
         let (promises, locks, doubtful) = Default::default();
         let (can_expire, doubts, sweeps, unapplied) = Default::default();
-        Revoker { promises, unapplied, can_expire, cache, locks, doubtful, doubts, sweeps }
+        Revoker { promises, unapplied, can_expire, cache, view, locks, doubtful, doubts, sweeps }
     }
 
     /// The promises, all in their maps.
@@ -297,44 +300,56 @@ impl Revoker {
         _ = Box::pin(tokio::time::timeout(APPLIED_AFTER, task)).await;
     }
 
-    /// Expires one name, whether or not it has a promise. The kernel has last got it without one when it
-    /// was `answered`. A kernel without expiry can only drop the name with all that is mounted below, and
-    /// does so if it `is_gone`. Returns whether the kernel was told.
-    pub async fn expire(&self, name: &Name, answered: Mono, is_gone: bool) -> bool {
+    /// Until when the kernel may use a name without a lookup.
+    pub fn usable_until(&self, cached: &CachedName) -> Mono {
+        if cached.times.is_promise_void {
+            return cached.times.timed_until;
+        }
+        self.entered().name_until(&cached.name).max(cached.times.timed_until)
+    }
+
+    /// When the kernel has last got a time to live for a name.
+    fn answered(&self, cached: &CachedName) -> Mono {
+        let promised = self.entered().names.get(&cached.name).map(|promise| promise.at);
+        promised.unwrap_or_default().max(cached.times.answered)
+    }
+
+    /// Expires one name, whether or not it has a promise. A kernel without expiry can only drop it with
+    /// all that is mounted below, and does so if it `is_gone`. Returns whether the kernel was told.
+    pub async fn expire(&self, cached: &CachedName, is_gone: bool) -> bool {
         let drops = guard!(OLD_KERNEL_KEEPS_FORMER_NAME, is_gone);
         let change = self.expiry().or(drops.then_some(NameChange::Gone));
         if change == Some(NameChange::Expired) {
-            let promised = self.entered().names.get(name).map_or(Mono(0), |promise| promise.at);
-            self.await_applied(answered.max(promised)).await;
+            self.await_applied(self.answered(cached)).await;
         }
 
-        let names = Vec::from_iter(change.map(|change| (name.1.clone(), change)));
-        self.drop_names_beside(name.0, names, LOOKUP_ENDS_WITHIN).await;
+        let (dir, name) = &cached.name;
+        let names = Vec::from_iter(change.map(|change| (name.clone(), change)));
+        self.drop_names_beside(*dir, names, LOOKUP_ENDS_WITHIN).await;
         change.is_some() || is_gone
     }
 
-    /// Expires names in a directory that may still be right, and ends their promises. Returns false if
-    /// the kernel cannot expire names.
-    pub async fn expire_in(&self, dir: InodeId, names: &[CachedName]) -> bool {
-        let Some(change) = self.expiry() else { return false };
-        let mut answered = names.iter().map(|it| it.timed.answered).max().unwrap_or_default();
-        let number = {
-            let mut promises = self.entered();
-            promises.revocations += 1;
-            let number = promises.revocations;
-            for cached in names {
-                let Some(promise) = promises.names.get_mut(&cached.name) else { continue };
-                promise.revoked_by = number;
-                answered = answered.max(promise.at);
-            }
-            number
-        };
+    /// Expires names in a directory that may still be right. With a kernel that cannot expire names,
+    /// this covers only those that have run out: the directory's lock proves that no call holds them.
+    pub async fn expire_in(&self, dir: InodeId, mut names: Vec<CachedName>) {
+        let mut changes = Vec::new();
+        if let Some(change) = self.expiry() {
+            let answered = names.iter().map(|cached| self.answered(cached)).max();
+            self.await_applied(answered.unwrap_or_default()).await;
+            changes.extend(names.iter().map(|cached| (cached.name.1.clone(), change)));
+        } else {
+            names.retain(|cached| self.usable_until(cached) < now());
+        }
 
-        self.await_applied(answered).await;
-        let changes = names.iter().map(|it| (it.name.1.clone(), change)).collect();
-        self.drop_names_beside(dir, changes, LOOKUP_ENDS_WITHIN).await;
-        self.forget(number, &[], names.iter().map(|it| it.name.clone()));
-        true
+        if !names.is_empty() {
+            self.drop_names_beside(dir, changes, LOOKUP_ENDS_WITHIN).await;
+            names.iter().for_each(|cached| self.view.has_expired(cached));
+        }
+    }
+
+    /// Whether a request keeps this directory locked for so long that no expiry is possible now.
+    pub fn is_blocked(&self, dir: InodeId) -> bool {
+        self.is_locked(dir, |lock| now().since(lock.since) >= LOOKUP_ENDS_WITHIN)
     }
 
     /// Waits until the kernel has applied the names that it got until this time.
@@ -367,7 +382,8 @@ impl Revoker {
         self.cache.drop_names(dir, names).await;
     }
 
-    fn expiry(&self) -> Option<NameChange> {
+    /// `None` if the kernel cannot expire names.
+    pub fn expiry(&self) -> Option<NameChange> {
         self.can_expire.load(Ordering::Relaxed).then_some(NameChange::Expired)
     }
 
@@ -449,7 +465,7 @@ impl Revoker {
     /// Does the work in one directory. If its lock is not to be had soon, the work goes on after
     /// this has returned.
     async fn in_directory(self: &Arc<Revoker>, number: u64, dir: InodeId, work: InDir) {
-        let InDir { names, named, young, not_before, answered } = work;
+        let InDir { names, gone, named, young, not_before, answered } = work;
         if now() < not_before {
             tokio::time::sleep(now().until(not_before)).await;
         }
@@ -460,7 +476,10 @@ impl Revoker {
         let me = self.clone();
         let added = young.clone();
         let mut task = seam::spawn(async move {
+            let gone = gone.into_iter().filter_map(|(name, ino)| me.view.cached(ino, &(dir, name)));
+            let gone = Vec::from_iter(gone);
             me.drop_names(dir, names.clone()).await;
+            gone.iter().for_each(|cached| me.view.has_expired(cached));
             me.drop_attributes(&added);
             me.forget(number, &[], names.into_iter().map(|(name, _)| (dir, name)));
         });

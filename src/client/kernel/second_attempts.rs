@@ -9,20 +9,38 @@
 use super::promises::Name;
 use super::{Call, Frontend};
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, FileKind};
-use mooseng_core::seam::{Mono, now};
+use mooseng_core::seam::now;
 use mooseng_core::{guard, mark};
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Longest delay of ESTALE. The second attempt is safe after any delay, but it may fail.
 const PREPARED_WITHIN: Duration = Duration::from_secs(4);
-/// Longest wait for the expiry of names that the second attempt is likely to meet.
-const EXPIRY_WAIT: Duration = Duration::from_secs(2);
-/// The same for the names beside a file that has not been replaced so far.
+/// An expiry takes less than this, unless its directory is locked. The failed call itself may hold that
+/// lock, so the mount waits longer only for a request that it sees.
+const EXPIRED_WITHIN: Duration = Duration::from_millis(300);
+/// Longest wait for such a request, or for the end of a time to live.
+const LAPSE_WAIT: Duration = Duration::from_secs(2);
+/// Longest wait for the names beside a file whose path has not changed so far.
 const PRECAUTION_WAIT: Duration = Duration::from_millis(20);
+/// For this long after the wait, the kernel caches no names beside those that the call will look up.
+const ATTEMPT_ENDS_WITHIN: Duration = Duration::from_millis(500);
+/// Most directories whose names are expired at the same time. Each needs a thread.
+const DIRECTORIES_AT_ONCE: usize = 4;
+
+/// What has happened to a name in a path.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    Unchanged,
+    Removed,
+    Replaced,
+}
 
 /// A name in a path, and the inode that the kernel has got for it.
 struct Component {
@@ -51,11 +69,17 @@ impl Frontend {
         }
 
         mark!("second attempt prepared");
-        let paths = self.view.names_of(call.ino).into_iter().map(|name| {
-            let path = self.path_to(Component { name, ino: call.ino });
-            self.clear_path(call, path)
-        });
-        _ = timeout(PREPARED_WITHIN, join_all(paths)).await;
+        let prepared = async {
+            let paths = self.view.names_of(call.ino).into_iter().map(|name| {
+                let path = self.path_to(Component { name, ino: call.ino });
+                self.follow_path(call, path)
+            });
+            let fates = Vec::from_iter(join_all(paths).await.into_iter().flatten());
+            if guard!(SECOND_LOOKUP_GETS_STAND_IN, true) {
+                self.expire_other_names(call, &fates).await;
+            }
+        };
+        _ = timeout(PREPARED_WITHIN, prepared).await;
         self.callers.retry_begins(call);
     }
 
@@ -71,88 +95,87 @@ impl Frontend {
         path
     }
 
-    /// Follows a path at the masters, and expires the names that could make the second attempt fail.
-    async fn clear_path(&self, call: Call, path: Vec<Component>) {
+    /// Follows a path at the masters, and expires the former names of what it leads to. Returns the
+    /// directories of its last name and of each changed one.
+    async fn follow_path(&self, call: Call, path: Vec<Component>) -> Vec<(InodeId, Fate)> {
+        let mut fates = Vec::new();
         let mut successor = None;
         for Component { name: (dir, name), ino } in path {
-            let is_last = ino == call.ino;
-            if !guard!(REPEATED_WALK_GETS_STAND_IN, true) && !is_last {
-                continue;
-            }
-
             // The call may have begun inside a replaced directory, so both it and its successor count.
             for dir in [Some(dir), successor.take()].into_iter().flatten() {
-                let found = self.client.lookup_now(dir, &name).await.ok();
-                let replacement = found.filter(|found| found.inode != ino.get());
-                let name = (dir, name.clone());
-                let neighbours = async {
-                    if is_last || replacement.is_some() {
-                        self.expire_neighbours(call, &name, replacement.is_some()).await;
-                    }
+                let Ok(found) = self.client.lookup_now(dir, &name).await else {
+                    fates.push((dir, Fate::Removed));
+                    continue;
                 };
-                tokio::join!(biased; self.expire_former_names(call, &name, found), neighbours);
 
-                let new_dir = replacement.filter(|found| found.kind() == FileKind::Directory);
-                successor = new_dir.map(|found| InodeId(found.inode)).or(successor);
+                if found.inode != ino.get() {
+                    fates.push((dir, Fate::Replaced));
+                    let is_directory = found.kind() == FileKind::Directory;
+                    successor = is_directory.then_some(InodeId(found.inode)).or(successor);
+                } else if ino == call.ino {
+                    fates.push((dir, Fate::Unchanged));
+                }
+                self.expire_former_names((dir, &name), &found).await;
             }
         }
+        fates
     }
 
     /// Waits until the kernel cannot use the former names of the inode that a name leads to.
-    async fn expire_former_names(&self, call: Call, (dir, name): &Name, found: Option<Attr>) {
-        let Some(attr) = found else { return };
-        let former = self.former_names((*dir, name), &attr);
-        let former = self.without_true_links(&attr, former).await;
+    async fn expire_former_names(&self, name: (InodeId, &[u8]), attr: &Attr) {
+        let former = self.without_true_links(attr, self.former_names(name, attr)).await;
+        let dirs = Vec::from_iter(former.iter().map(|(dir, _)| *dir));
+        let mut expired = pin!(self.expire_names(attr, former, None));
 
-        let ino = InodeId(attr.inode);
-        let Some(lapse) = former.iter().map(|name| self.usable_until(ino, name)).max() else {
-            return;
-        };
-        // Only a thread with a number is known to have begun its call after a lapse.
-        let wait = if call.caller.thread == 0 { EXPIRY_WAIT } else { wait_until(lapse) };
-        _ = timeout(wait, self.expire_names(&attr, former, None)).await;
+        let deadline = now() + LAPSE_WAIT;
+        while timeout(EXPIRED_WITHIN, &mut expired).await.is_err()
+            && now() < deadline
+            && dirs.iter().any(|dir| self.revoker.is_blocked(*dir))
+        {}
     }
 
-    /// Waits until the kernel cannot use the other names in a directory, because one of their files
-    /// may take this name next. The wait is short unless the name's own file `is_replaced` already.
-    async fn expire_neighbours(&self, call: Call, name: &Name, is_replaced: bool) {
-        // Without a thread's number, the mount cannot tell which names the caller has looked up.
-        if !guard!(SECOND_LOOKUP_GETS_STAND_IN, call.caller.thread != 0) {
-            return;
+    /// Expires the names of files that the second attempt may find although the path did not lead to
+    /// them. A neighbour may replace the file next. And if the path has changed, the attempt may go on
+    /// anywhere, through a symbolic link or below the inode that got ESTALE.
+    async fn expire_other_names(&self, call: Call, fates: &[(InodeId, Fate)]) {
+        let near = BTreeSet::from_iter(fates.iter().map(|(dir, _)| *dir));
+        let has_changed = fates.iter().any(|(_, fate)| *fate != Fate::Unchanged);
+        let lapse = self.lapse_of_neighbours(call, fates);
+        let wait = if has_changed { EXPIRED_WITHIN } else { PRECAUTION_WAIT };
+        for dir in &near {
+            self.revoker.promises.lock().suspend(*dir, now() + lapse + wait + ATTEMPT_ENDS_WITHIN);
+        }
+        if !lapse.is_zero() {
+            sleep(lapse).await;
         }
 
-        let dir = name.0;
-        let inodes = self.revoker.promises.lock().cached_names.suspend_in(dir, now());
+        let is_anywhere = guard!(REPEATED_WALK_GETS_STAND_IN, has_changed);
+        let mut by_directory = BTreeMap::<_, Vec<_>>::new();
+        for cached in self.view.unexpired_names(|dir| is_anywhere || near.contains(&dir)) {
+            by_directory.entry(cached.name.0).or_default().push(cached);
+        }
+        let is_own = |dir| call.locks_directory() && dir == call.ino;
+        by_directory.retain(|dir, _| !is_own(*dir) && !self.revoker.is_blocked(*dir));
 
-        let mut names = Vec::from_iter(inodes.iter().flat_map(|ino| self.view.names_in(*ino, dir)));
-        names.retain(|it| it.name != *name && now() <= self.usable_until(it.ino, &it.name));
-        let lapses = names.iter().map(|it| self.usable_until(it.ino, &it.name));
-        let Some(lapse) = lapses.max() else { return };
-
-        let wait = if is_replaced { wait_until(lapse) } else { PRECAUTION_WAIT };
-        let (view, revoker) = (self.view.clone(), self.revoker.clone());
-        let expiry = self.client.runtime.spawn(async move {
-            let is_expired = revoker.expire_in(dir, &names).await;
-            names.iter().filter(|_| is_expired).for_each(|name| view.has_expired(name));
-            is_expired
-        });
-        // An old kernel cannot expire names, so they must run out.
-        let expired = async {
-            if !expiry.await.unwrap_or(false) && is_replaced {
-                std::future::pending::<()>().await;
-            }
-        };
+        // The wait may end before the last directory, so the nearest ones come first.
+        let mut directories = Vec::from_iter(by_directory);
+        directories.sort_by_key(|(dir, _)| !near.contains(dir));
+        let expired = stream::iter(directories)
+            .for_each_concurrent(DIRECTORIES_AT_ONCE, |(dir, names)| {
+                self.revoker.expire_in(dir, names)
+            });
         _ = timeout(wait, expired).await;
     }
 
-    /// Until when the kernel may use this name of an inode without a lookup.
-    pub(super) fn usable_until(&self, ino: InodeId, name: &Name) -> Mono {
-        let promised = self.revoker.entered().name_until(name);
-        promised.max(self.view.timed(ino, name).until)
-    }
-}
+    /// How long the names beside a replaced one take to run out, if the kernel cannot expire them.
+    fn lapse_of_neighbours(&self, call: Call, fates: &[(InodeId, Fate)]) -> Duration {
+        if self.revoker.expiry().is_some() || call.locks_directory() {
+            return Duration::ZERO;
+        }
 
-/// The wait that ends just after this time.
-fn wait_until(lapse: Mono) -> Duration {
-    (lapse.since(now()) + Duration::from_millis(1)).min(EXPIRY_WAIT)
+        let neighbours = self.view.unexpired_names(|dir| fates.contains(&(dir, Fate::Replaced)));
+        let others = neighbours.iter().filter(|cached| cached.ino != call.ino);
+        let last = others.map(|cached| self.revoker.usable_until(cached)).max().unwrap_or_default();
+        (last + Duration::from_millis(1)).since(now()).min(LAPSE_WAIT)
+    }
 }

@@ -16,6 +16,7 @@ use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, KernelRecord};
 use mooseng_core::seam::{Mono, Mutex, MutexGuard, now};
 use mooseng_core::{guard, mark};
+use std::collections::BTreeSet;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ use std::time::Duration;
 const SHARDS: usize = 16;
 /// Most names that the record of an inode keeps.
 const NAMES_MAX: usize = 8;
+/// Most inodes that a shard lists for [`KernelView::unexpired_names`].
+const UNEXPIRED_KEPT: usize = 256;
 
 #[derive(Default)]
 struct Known {
@@ -46,14 +49,29 @@ struct GivenName {
     name: Name,
     /// The inode's change counter in the last answer with this name.
     change: u64,
-    timed: TimeToLive,
-    /// The kernel has been told to expire it, and has not got it again since.
-    is_expiring: bool,
+    /// Identifies the last answer with this name, or the kernel's last move of it.
+    serial: u64,
+    times: NameTimes,
+    state: NameState,
+}
+
+/// Whether the kernel can use a name. Each answer with the name makes it usable again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NameState {
+    Usable,
+    /// The kernel has been told to expire it.
+    Expiring,
+    /// The kernel has expired or dropped it under its directory's lock, so no rename holds it.
+    Expired,
 }
 
 impl GivenName {
     fn is(&self, (parent, name): (InodeId, &[u8])) -> bool {
         self.name.0 == parent && self.name.1 == name
+    }
+
+    fn cached(&self, ino: InodeId) -> CachedName {
+        CachedName { ino, name: self.name.clone(), times: self.times, serial: self.serial }
     }
 
     /// Whether the name may have stopped leading to the inode, which has another name too.
@@ -62,19 +80,23 @@ impl GivenName {
     }
 }
 
-/// How long the kernel may use a name by a time to live that no notice ends.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub struct TimeToLive {
-    /// When the kernel has last got such a time for the name, or has moved the name.
+/// The times of a name. Those of its promise are in [`super::promises`].
+#[derive(Clone, Copy, Default)]
+pub struct NameTimes {
+    /// When the kernel has last got a time to live for it that no notice ends.
     pub answered: Mono,
-    pub until: Mono,
+    /// Until when the kernel may use it by that time to live.
+    pub timed_until: Mono,
+    /// The kernel has expired it since its last promise.
+    pub is_promise_void: bool,
 }
 
-/// A name that the kernel may have cached.
+/// A name of an inode, as the kernel had it at some moment.
 pub struct CachedName {
     pub ino: InodeId,
     pub name: Name,
-    pub timed: TimeToLive,
+    pub times: NameTimes,
+    serial: u64,
 }
 
 /// What the kernel has of an inode.
@@ -121,6 +143,11 @@ struct Shard {
     /// The next search for old records waits for this many, so that a search which finds few is not
     /// repeated at once.
     pruned_above: usize,
+    /// The last [`GivenName::serial`].
+    serial: u64,
+    /// Inodes that may have a name which has not expired. If there are too many, those with the highest
+    /// numbers stay, because a file that is renamed into place is usually new.
+    unexpired: BTreeSet<InodeId>,
 }
 
 impl Shard {
@@ -128,22 +155,43 @@ impl Shard {
         self.records.get(&ino).map_or(&[], |known| &known.given)
     }
 
+    fn unexpired(&self, ino: InodeId) -> impl Iterator<Item = &GivenName> {
+        self.given(ino).iter().filter(|it| it.state != NameState::Expired)
+    }
+
     /// Adds or renews a name; `None` if the kernel does not have the inode.
     fn give(&mut self, attr: &Attr, name: (InodeId, &[u8])) -> Option<&mut GivenName> {
-        let given = &mut self.records.get_mut(&InodeId(attr.inode))?.given;
+        let ino = InodeId(attr.inode);
+        let serial = self.next_serial(ino);
+        let (change, state) = (attr.change, NameState::Usable);
+        let given = &mut self.records.get_mut(&ino)?.given;
         if let Some(at) = given.iter().position(|it| it.is(name)) {
-            given[at].change = attr.change;
-            given[at].is_expiring = false;
-            return given.get_mut(at);
+            let known = &mut given[at];
+            (known.change, known.serial, known.state) = (change, serial, state);
+            return Some(known);
         }
 
         if given.len() == NAMES_MAX {
             given.remove(0);
         }
         let name = (name.0, Bytes::copy_from_slice(name.1));
-        let timed = TimeToLive::default();
         given.reserve_exact(1);
-        Some(given.push_mut(GivenName { name, change: attr.change, timed, is_expiring: false }))
+        Some(given.push_mut(GivenName { name, change, serial, times: NameTimes::default(), state }))
+    }
+
+    /// Must be called when a name of this inode becomes usable.
+    fn next_serial(&mut self, ino: InodeId) -> u64 {
+        if self.unexpired.insert(ino) && self.unexpired.len() > UNEXPIRED_KEPT {
+            self.unexpired.pop_first();
+        }
+        self.serial += 1;
+        self.serial
+    }
+
+    /// The record of a name, unless the kernel has got the name again since.
+    fn unchanged(&mut self, cached: &CachedName) -> Option<&mut GivenName> {
+        let given = &mut self.records.get_mut(&cached.ino)?.given;
+        given.iter_mut().find(|it| it.serial == cached.serial)
     }
 }
 
@@ -268,44 +316,48 @@ impl KernelView {
     /// has begun since [`KernelView::gives`] does not cover this answer.
     pub fn times(&self, attr: &Attr, name: (InodeId, &[u8]), ttl: Duration) {
         if let Some(given) = self.shard(InodeId(attr.inode)).give(attr, name) {
-            let answered = now();
+            given.times.answered = now();
             // The time begins only when the kernel applies the answer.
-            let until = given.timed.until.max(answered + ttl + APPLIED_AFTER);
-            given.timed = TimeToLive { answered, until };
+            given.times.timed_until = given.times.timed_until.max(now() + ttl + APPLIED_AFTER);
         }
     }
 
-    /// How long the kernel may use a name without a promise.
-    pub fn timed(&self, ino: InodeId, name: &Name) -> TimeToLive {
+    /// The same for a name with a promise.
+    pub fn promises(&self, attr: &Attr, name: (InodeId, &[u8])) {
+        if let Some(given) = self.shard(InodeId(attr.inode)).give(attr, name) {
+            given.times.is_promise_void = false;
+        }
+    }
+
+    /// A name of an inode; `None` if the kernel does not have it, or has expired it.
+    pub fn cached(&self, ino: InodeId, name: &Name) -> Option<CachedName> {
         let shard = self.shard(ino);
-        let found = shard.given(ino).iter().find(|it| it.name == *name);
-        found.map(|it| it.timed).unwrap_or_default()
+        shard.unexpired(ino).find(|it| it.name == *name).map(|it| it.cached(ino))
     }
 
-    /// Records that the kernel has expired a name, unless it has got a new time to live since.
-    pub fn has_expired(&self, CachedName { ino, name, timed }: &CachedName) {
-        let mut shard = self.shard(*ino);
-        let given = shard.records.get_mut(ino).map(|known| &mut known.given);
-        if let Some(found) = given.and_then(|given| given.iter_mut().find(|it| it.name == *name))
-            && found.timed == *timed
-        {
-            found.timed = TimeToLive::default();
+    /// Some thousands at most of the names that the kernel has not expired, from the directories that
+    /// pass the test.
+    pub fn unexpired_names(&self, is_wanted: impl Fn(InodeId) -> bool) -> Vec<CachedName> {
+        let mut names = Vec::new();
+        for shard in &self.shards {
+            let mut shard = shard.lock();
+            let mut inodes = std::mem::take(&mut shard.unexpired);
+            inodes.retain(|ino| {
+                let wanted = shard.unexpired(*ino).filter(|it| is_wanted(it.name.0));
+                names.extend(wanted.map(|it| it.cached(*ino)));
+                shard.unexpired(*ino).next().is_some()
+            });
+            shard.unexpired = inodes;
         }
+        names
     }
 
     /// The other names that the kernel has got of this inode, and that may lead elsewhere by now.
     pub fn former_names(&self, attr: &Attr, name: (InodeId, &[u8])) -> Vec<Name> {
         let ino = InodeId(attr.inode);
         let shard = self.shard(ino);
-        let former = shard.given(ino).iter().filter(|it| !it.is(name) && it.may_be_stale(attr));
+        let former = shard.unexpired(ino).filter(|it| !it.is(name) && it.may_be_stale(attr));
         former.map(|it| it.name.clone()).collect()
-    }
-
-    /// The names that the kernel has got of an inode in one directory.
-    pub fn names_in(&self, ino: InodeId, dir: InodeId) -> Vec<CachedName> {
-        let shard = self.shard(ino);
-        let inside = shard.given(ino).iter().filter(|it| it.name.0 == dir);
-        inside.map(|it| CachedName { ino, name: it.name.clone(), timed: it.timed }).collect()
     }
 
     /// The names by which a call that is under way may have reached an inode.
@@ -321,17 +373,24 @@ impl KernelView {
     }
 
     /// Records that the kernel is told to expire a name. Returns false if it was told before.
-    pub fn begin_expiry(&self, ino: InodeId, name: &Name) -> bool {
-        let mut shard = self.shard(ino);
-        let given = shard.records.get_mut(&ino).map(|known| &mut known.given);
-        let found = given.and_then(|given| given.iter_mut().find(|it| it.name == *name));
-        found.is_some_and(|it| !std::mem::replace(&mut it.is_expiring, true))
+    pub fn begin_expiry(&self, cached: &CachedName) -> bool {
+        let mut shard = self.shard(cached.ino);
+        let usable = shard.unchanged(cached).filter(|it| it.state == NameState::Usable);
+        usable.map(|it| it.state = NameState::Expiring).is_some()
     }
 
-    /// The kernel has expired the name, so no call uses it without a new lookup.
-    pub fn end_expiry(&self, ino: InodeId, name: &Name) {
-        if let Some(known) = self.shard(ino).records.get_mut(&ino)
-            && let Some(at) = known.given.iter().position(|it| it.name == *name && it.is_expiring)
+    /// The kernel has expired or dropped the name, so no call uses it without a new lookup.
+    pub fn has_expired(&self, cached: &CachedName) {
+        if let Some(given) = self.shard(cached.ino).unchanged(cached) {
+            given.state = NameState::Expired;
+            given.times = NameTimes { is_promise_void: true, ..NameTimes::default() };
+        }
+    }
+
+    /// The same for a name that no longer leads to the inode.
+    pub fn withdraw(&self, cached: &CachedName) {
+        if let Some(known) = self.shard(cached.ino).records.get_mut(&cached.ino)
+            && let Some(at) = known.given.iter().position(|it| it.serial == cached.serial)
         {
             known.withdrawn = Some(Box::new(known.given.remove(at).name));
         }
@@ -341,14 +400,14 @@ impl KernelView {
     /// kernel has not got that name for this inode.
     pub fn moves(&self, ino: InodeId, old: (InodeId, &[u8]), new: Option<&Name>) -> bool {
         let mut shard = self.shard(ino);
+        let serial = shard.next_serial(ino);
         let Some(known) = shard.records.get_mut(&ino) else { return false };
         let Some(at) = known.given.iter().position(|it| it.is(old)) else { return false };
 
         let moved = known.given.remove(at);
         match new.cloned() {
             Some(name) => {
-                let timed = TimeToLive { answered: now(), ..moved.timed };
-                known.given.push(GivenName { name, timed, is_expiring: false, ..moved })
+                known.given.push(GivenName { name, serial, state: NameState::Usable, ..moved })
             }
             None => known.withdrawn = Some(Box::new(moved.name)),
         }

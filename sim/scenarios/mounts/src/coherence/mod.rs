@@ -40,6 +40,7 @@ pub static SUBJECT: Subject = Subject {
         replaced_unseen::LINK_REMOVED,
         replaced_unseen::TWICE,
         replaced_unseen::DIRECTORY,
+        replaced_unseen::DEPLOYMENT,
         replaced_unseen::ENDED_REPEAT,
         replaced_unseen::SLOW_REPEAT,
         replaced_unseen::BETWEEN_LOOKUPS,

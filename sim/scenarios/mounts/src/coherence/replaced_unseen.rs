@@ -109,6 +109,21 @@ pub const ENDED_REPEAT: Scenario = Scenario {
     ..SCENARIO
 };
 
+pub const DEPLOYMENT: Scenario = Scenario {
+    name: "deployment_unseen",
+    about: "such a mount opens a file after another mount has renamed two components of its path",
+    seeds: 4,
+    run: |seed| {
+        Box::pin(async move {
+            let day = CalmDay::new(seed).shares(seed % 2 == 1).latency_us(2_000, 5_000);
+            let day = day.begin().await;
+            let program = day.program(1, open_after_deployments);
+            program.ends(Duration::from_secs(500), "the programs do not end").await;
+        })
+    },
+    ..SCENARIO
+};
+
 const ROUNDS: u32 = 24;
 
 async fn run(seed: u64) {
@@ -478,6 +493,43 @@ async fn rename_after_failed_opens(machine: Machine) {
         calm(renamer.rename(&job, &claimed).await);
         sync_names(&mut renamer).await;
         check_rename_is_refused(&mut user, &job, &claimed).await;
+        stats::count(stats::OPERATIONS);
+    }
+}
+
+/// A file is renamed into place, and then its directory. The first attempt of an open gets a stand-in
+/// for the directory, and only the second one reaches the file.
+async fn open_after_deployments(machine: Machine) {
+    let ttl = machine.config.limits.attr_ttl;
+    let renaming = Kernel::new(machine.mount().await, ttl, machine.rng("renaming"));
+    let using = Kernel::with_version(machine.mount().await, ttl, machine.rng("using"), false);
+    using.shows_calls.store(false, Relaxed);
+    let (mut renamer, mut user) = (renaming.process(), using.process());
+
+    let names = |round| ["staged", "live"].map(|it| format!("{it}{round}"));
+    for [staged, _] in (0..ROUNDS).map(names) {
+        calm(renamer.mkdir(&staged).await);
+        create(&mut renamer, &format!("{staged}/draft")).await;
+    }
+    sync_names(&mut renamer).await;
+
+    for [staged, live] in (0..ROUNDS).map(names) {
+        let [draft, file] = ["draft", "file"].map(|it| format!("{staged}/{it}"));
+        // An open file stays in the kernel, so the mount remembers its former name.
+        let kept = calm(user.open(&draft, O_RDONLY).await);
+        calm(renamer.rename(&draft, &file).await);
+        calm(renamer.rename(&staged, &live).await);
+        sync_names(&mut renamer).await;
+
+        // Without shares the mount may still know that the new name was absent.
+        let opened = loop {
+            match user.open(&format!("{live}/file"), O_RDONLY).await {
+                Err(Errno::ENOENT) => tokio::time::sleep(ttl / 4).await,
+                opened => break calm(opened),
+            }
+        };
+        calm(user.close(opened).await);
+        calm(user.close(kept).await);
         stats::count(stats::OPERATIONS);
     }
 }
