@@ -195,20 +195,8 @@ impl Frontend {
     }
 
     /// Records an answer after which the kernel may continue to walk a path.
-    ///
-    /// A repeated call checks and searches each directory above the stale name. These requests look
-    /// like the one that got ESTALE, but cannot end the call, because it has not reached that name.
     fn answered(&self, call: Call) {
-        let thread = call.caller.thread;
-        let parent = |dir: &InodeId| Some(self.view.name_of(*dir)?.0);
-        let above = std::iter::successors(self.callers.stale_directory(thread), parent);
-        let is_on_the_way = above.take(DEPTH_MAX).any(|dir| dir == call.ino);
-
-        if guard!(CHECK_OF_PARENT_ENDS_REPEAT, is_on_the_way) && precedes_call(call.kind) {
-            self.callers.goes_on(thread, call.kind);
-        } else {
-            self.callers.ended(thread, call.kind);
-        }
+        self.callers.answered(call, |dir| Some(self.view.name_of(dir)?.0));
     }
 
     /// The path by which programs have reached an inode, as far as it is cached, and then `last`.
@@ -304,9 +292,7 @@ impl Retry {
     /// Only in its own directory does the name end the search: a directory further up in the path may
     /// have the same name.
     fn looks_up(&mut self, dir: InodeId, name: &[u8]) {
-        self.stale_name.take_if(|(own_dir, stale)| {
-            stale == name && !guard!(PARENT_OF_SAME_NAME_ENDS_REPEAT, *own_dir != dir)
-        });
+        self.stale_name.take_if(|stale| stale.0 == dir && stale.1 == name);
     }
 
     fn is_recent(&self) -> bool {
@@ -473,6 +459,22 @@ impl Callers {
         }
     }
 
+    /// A request succeeds. `parent_of` gives the directory that holds a directory.
+    ///
+    /// A repeated call checks and searches each directory above the stale name. These requests look
+    /// like the one that got ESTALE, but cannot end the call, because it has not reached that name.
+    fn answered(&self, call: Call, parent_of: impl Fn(InodeId) -> Option<InodeId>) {
+        let thread = call.caller.thread;
+        let above = std::iter::successors(self.stale_directory(thread), |dir| parent_of(*dir));
+        let is_on_the_way = above.take(DEPTH_MAX).any(|dir| dir == call.ino);
+
+        if is_on_the_way && precedes_call(call.kind) {
+            self.goes_on(thread, call.kind);
+        } else {
+            self.ended(thread, call.kind);
+        }
+    }
+
     /// A request of the caller gets an answer that certainly does not end the system call.
     fn goes_on(&self, caller: u32, kind: Kind) {
         self.fresh_paths.goes_on(caller);
@@ -486,18 +488,39 @@ impl Callers {
 mod tests {
     use super::*;
 
-    fn look_up(callers: &Callers, name: &[u8]) -> Attempt {
-        let call = Call {
+    fn request(callers: &Callers, kind: Kind, ino: InodeId) -> Call {
+        Call {
             caller: Caller { thread: 7, user: 0 },
             actor: Actor::default(),
-            kind: Kind::Lookup,
-            ino: InodeId(1),
+            kind,
+            ino,
             handle: None,
-            attempt: callers.attempt(7, Kind::Lookup),
+            attempt: callers.attempt(7, kind),
             has_fresh_path: false,
             has_fresh_name: false,
-        };
-        callers.for_lookup(call, name).attempt
+        }
+    }
+
+    fn look_up(callers: &Callers, name: &[u8]) -> Attempt {
+        callers.for_lookup(request(callers, Kind::Lookup, InodeId(1)), name).attempt
+    }
+
+    #[test]
+    fn a_repeated_stat_passes_a_directory_that_has_the_name_of_its_file() {
+        let [root, dir, file] = [1, 2, 3].map(InodeId);
+        let parent_of = |ino| (ino == dir).then_some(root);
+        let callers = Callers::default();
+        callers.expect_repeat(7, Kind::Getattr, Some((dir, Bytes::from_static(b"same"))));
+
+        for searched in [root, dir] {
+            callers.answered(request(&callers, Kind::Getattr, searched), parent_of);
+            let lookup = callers.for_lookup(request(&callers, Kind::Lookup, searched), b"same");
+            assert_eq!(lookup.attempt, Attempt::Second, "in {searched}");
+            callers.answered(lookup, parent_of);
+        }
+
+        callers.answered(request(&callers, Kind::Getattr, file), parent_of);
+        assert_eq!(callers.attempt(7, Kind::Getattr), Attempt::First);
     }
 
     #[test]

@@ -254,10 +254,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "an open gets a second ESTALE after another mount has removed another name of its file";
     REPEATED_CALL_GETS_STAND_IN in [replaced_between_lookups 2]:
         "a call fails on a file that another mount has replaced, if the mount cannot see system calls";
-    CHECK_OF_PARENT_ENDS_REPEAT in [replaced_twice_unseen 4]:
-        "such a call fails if the kernel checks the permissions of a parent when it repeats the call";
-    PARENT_OF_SAME_NAME_ENDS_REPEAT in [replaced_twice_unseen 4]:
-        "such a call fails if the file has the same name as its directory";
     SECOND_LOOKUP_GETS_STAND_IN in [replaced_between_lookups 2]:
         "a repeated open fails if the file is replaced again after the kernel has revalidated its name";
     SLOW_WALK_IS_NOT_FRESH in [slow_repeat_unseen 8]:
