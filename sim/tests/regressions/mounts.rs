@@ -49,6 +49,8 @@ pub const ALL: &[Regression] = regressions! {
         Bug("ENDED_WALK_TRUSTS_RENAME");
     a_late_answer_does_not_renew_a_former_name in rename_after_late_answer:
         Bug("LATE_ANSWER_RENEWS_FORMER_NAME");
+    many_links_do_not_hide_the_source_of_a_rename in rename_beside_links:
+        Bug("MANY_LINKS_HIDE_SOURCE");
     a_truncated_file_lingers_after_its_removal in cut_then_removed:
         Bug("PURGE_OF_CUTS_ENDS_LINGERING");
     a_job_that_waits_for_the_majority_hides_no_outage in outage_during_job:

@@ -13,11 +13,13 @@
 
 use super::calls::PossibleSources;
 use super::promises::Name;
+use super::view::CachedName;
 use super::{Cacheable, Call, Frontend};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use mooseng_core::ids::InodeId;
-use mooseng_core::pb::Attr;
+use mooseng_core::pb::{Attr, FileKind};
+use mooseng_core::seam::now;
 use mooseng_core::{guard, mark};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -31,6 +33,8 @@ const RENAME_TTL: Duration = Duration::from_secs(60);
 const FIRST_WAIT: Duration = Duration::from_millis(10);
 /// The wait of a second attempt.
 const LAST_WAIT: Duration = Duration::from_millis(500);
+/// Longest time for which the expiry of an inode's surplus names goes on. The next one takes the rest.
+const SURPLUS_WAIT: Duration = Duration::from_secs(3);
 
 /// The stand-ins of one mount.
 #[derive(Default)]
@@ -115,14 +119,32 @@ impl Frontend {
             return names;
         }
 
-        let mut former = Vec::new();
-        for (dir, name) in names {
-            match self.client.lookup_now(dir, &name).await {
-                Ok(found) if found.inode == attr.inode => self.view.gives(&found, (dir, &name)),
-                _ => former.push((dir, name)),
-            }
+        let checks = names.into_iter().map(async |name| {
+            let found = self.client.lookup_now(name.0, &name.1).await.ok();
+            let link = found.filter(|found| found.inode == attr.inode);
+            link.inspect(|link| self.view.confirms(link, &name)).is_none().then_some(name)
+        });
+        join_all(checks).await.into_iter().flatten().collect()
+    }
+
+    /// Expires the names of an inode that has too many, so that its record can forget them.
+    pub(super) fn expire_surplus(&self, names: Vec<CachedName>) {
+        if names.is_empty() {
+            return;
         }
-        former
+
+        let revoker = self.revoker.clone();
+        let expire_all = async move {
+            if revoker.expiry().is_none() {
+                let lapse = names.iter().map(|cached| revoker.usable_until(cached)).max();
+                let wait = lapse.unwrap_or_default().since(now()) + Duration::from_millis(1);
+                tokio::time::sleep(wait.min(SURPLUS_WAIT / 2)).await;
+            }
+            for (dir, names) in CachedName::by_directory(names) {
+                revoker.expire_in(dir, names).await;
+            }
+        };
+        self.client.runtime.spawn(async move { timeout(SURPLUS_WAIT, expire_all).await });
     }
 
     /// Begins to expire names of an inode, and returns the wait for that. If the system call
@@ -134,13 +156,18 @@ impl Frontend {
         is_target: Option<bool>,
     ) -> impl Future<Output = ()> + use<> {
         let ino = InodeId(attr.inode);
+        let is_directory = attr.kind() == FileKind::Directory;
         let names = names.iter().filter_map(|name| self.view.cached(ino, name));
         let names = names.filter(|cached| self.view.begin_expiry(cached) || is_target.is_none());
         let tasks = Vec::from_iter(names.map(|cached| {
             let is_replaced = self.given_as(&cached.name).is_some_and(|other| other != ino);
             let (view, revoker) = (self.view.clone(), self.revoker.clone());
             self.client.runtime.spawn(async move {
-                if revoker.expire(&cached, !is_replaced).await || is_replaced {
+                // A drop need not wait for late answers, but would unmount what is below a directory.
+                if !is_replaced && !is_directory && revoker.may_be_renewed(&cached) {
+                    revoker.drop_name(&cached.name).await;
+                    view.withdraw(&cached);
+                } else if revoker.expire(&cached, !is_replaced).await || is_replaced {
                     view.withdraw(&cached);
                 }
             })

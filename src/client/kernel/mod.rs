@@ -213,7 +213,7 @@ impl Frontend {
         if export::is_dots(name.1) {
             return;
         }
-        self.view.gives(attr, name);
+        self.expire_surplus(self.view.gives(attr, name));
         if attr.kind() == FileKind::Directory {
             self.view.calls(InodeId(attr.inode), name);
         }

@@ -314,6 +314,17 @@ impl Revoker {
         promised.unwrap_or_default().max(cached.times.answered)
     }
 
+    /// Whether an answer that the kernel has yet to apply may renew a name after its expiry.
+    pub fn may_be_renewed(&self, cached: &CachedName) -> bool {
+        self.expiry().is_some() && self.is_unapplied(self.answered(cached))
+    }
+
+    /// Has the kernel drop a name, with all that is mounted below it.
+    pub async fn drop_name(&self, (dir, name): &Name) {
+        let names = vec![(name.clone(), NameChange::Gone)];
+        self.drop_names_beside(*dir, names, LOOKUP_ENDS_WITHIN).await;
+    }
+
     /// Expires one name, whether or not it has a promise. A kernel without expiry can only drop it with
     /// all that is mounted below, and does so if it `is_gone`. Returns whether the kernel was told.
     pub async fn expire(&self, cached: &CachedName, is_gone: bool) -> bool {
@@ -354,11 +365,14 @@ impl Revoker {
 
     /// Waits until the kernel has applied the names that it got until this time.
     async fn await_applied(&self, answered: Mono) {
-        while guard!(LATE_ANSWER_RENEWS_NAME, now() < answered + APPLIED_AFTER)
-            && self.unapplied.any(answered, now())
-        {
+        while self.is_unapplied(answered) {
             tokio::time::sleep(CHECKED_EVERY).await;
         }
+    }
+
+    fn is_unapplied(&self, answered: Mono) -> bool {
+        guard!(LATE_ANSWER_RENEWS_NAME, now() < answered + APPLIED_AFTER)
+            && self.unapplied.any(answered, now())
     }
 
     async fn drop_names(&self, dir: InodeId, names: Vec<(Bytes, NameChange)>) {

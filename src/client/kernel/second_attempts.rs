@@ -7,6 +7,7 @@
 //! look its source up, which the mount sees.
 
 use super::promises::Name;
+use super::view::CachedName;
 use super::{Call, Frontend};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
@@ -15,7 +16,7 @@ use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, FileKind};
 use mooseng_core::seam::now;
 use mooseng_core::{guard, mark};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -27,7 +28,7 @@ const PREPARED_WITHIN: Duration = Duration::from_secs(4);
 const EXPIRED_WITHIN: Duration = Duration::from_millis(300);
 /// Longest wait for such a request, or for the end of a time to live.
 const LAPSE_WAIT: Duration = Duration::from_secs(2);
-/// Longest wait for the names beside a file whose path has not changed so far.
+/// Longest wait for other names if the path has not changed so far, or the call blocks a directory.
 const PRECAUTION_WAIT: Duration = Duration::from_millis(20);
 /// For this long after the wait, the kernel caches no names beside those that the call will look up.
 const ATTEMPT_ENDS_WITHIN: Duration = Duration::from_millis(500);
@@ -141,7 +142,8 @@ impl Frontend {
         let near = BTreeSet::from_iter(fates.iter().map(|(dir, _)| *dir));
         let has_changed = fates.iter().any(|(_, fate)| *fate != Fate::Unchanged);
         let lapse = self.lapse_of_neighbours(call, fates);
-        let wait = if has_changed { EXPIRED_WITHIN } else { PRECAUTION_WAIT };
+        let wait =
+            if has_changed && !call.locks_directory() { EXPIRED_WITHIN } else { PRECAUTION_WAIT };
         for dir in &near {
             self.revoker.promises.lock().suspend(*dir, now() + lapse + wait + ATTEMPT_ENDS_WITHIN);
         }
@@ -150,10 +152,10 @@ impl Frontend {
         }
 
         let is_anywhere = guard!(REPEATED_WALK_GETS_STAND_IN, has_changed);
-        let mut by_directory = BTreeMap::<_, Vec<_>>::new();
-        for cached in self.view.unexpired_names(|dir| is_anywhere || near.contains(&dir)) {
-            by_directory.entry(cached.name.0).or_default().push(cached);
-        }
+        let mut names = self.view.unexpired_names(|dir| is_anywhere || near.contains(&dir));
+        // A directory elsewhere may get new names all the time, and would delay each call.
+        names.retain(|it| near.contains(&it.name.0) || !self.revoker.may_be_renewed(it));
+        let mut by_directory = CachedName::by_directory(names);
         let is_own = |dir| call.locks_directory() && dir == call.ino;
         by_directory.retain(|dir, _| !is_own(*dir) && !self.revoker.is_blocked(*dir));
 

@@ -16,14 +16,16 @@ use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, KernelRecord};
 use mooseng_core::seam::{Mono, Mutex, MutexGuard, now};
 use mooseng_core::{guard, mark};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Duration;
 
 /// Number of hash maps, each with its own lock, so that threads seldom wait for each other.
 const SHARDS: usize = 16;
-/// Most names that the record of an inode keeps.
-const NAMES_MAX: usize = 8;
+/// If the kernel can use more names of one inode, it must expire them, so that the record stays short.
+const NAMES_MAX: usize = 32;
+/// A call that is under way is assumed to have used one of so many latest names of its inode.
+const LATEST_NAMES: usize = 8;
 /// Most inodes that a shard lists for [`KernelView::unexpired_names`].
 const UNEXPIRED_KEPT: usize = 256;
 
@@ -99,6 +101,17 @@ pub struct CachedName {
     serial: u64,
 }
 
+impl CachedName {
+    /// Groups names by their directories.
+    pub fn by_directory(names: Vec<CachedName>) -> BTreeMap<InodeId, Vec<CachedName>> {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for cached in names {
+            groups.entry(cached.name.0).or_default().push(cached);
+        }
+        groups
+    }
+}
+
 /// What the kernel has of an inode.
 #[derive(Default)]
 enum Content {
@@ -171,8 +184,9 @@ impl Shard {
             return Some(known);
         }
 
-        if given.len() == NAMES_MAX {
-            given.remove(0);
+        if given.len() >= NAMES_MAX {
+            // Any other name may be the source of a rename.
+            given.retain(|it| guard!(MANY_LINKS_HIDE_SOURCE, it.state != NameState::Expired));
         }
         let name = (name.0, Bytes::copy_from_slice(name.1));
         given.reserve_exact(1);
@@ -307,12 +321,33 @@ impl KernelView {
 
     // ---- the names of an inode ----
 
-    /// Records that the kernel gets this name with these attributes.
-    pub fn gives(&self, attr: &Attr, name: (InodeId, &[u8])) {
-        self.shard(InodeId(attr.inode)).give(attr, name);
+    /// Records that the kernel gets this name with these attributes. Returns the inode's names if they
+    /// are too many, and must be expired.
+    pub fn gives(&self, attr: &Attr, name: (InodeId, &[u8])) -> Vec<CachedName> {
+        let ino = InodeId(attr.inode);
+        let mut shard = self.shard(ino);
+        shard.give(attr, name);
+
+        let usable = shard.given(ino).iter().filter(|it| it.state == NameState::Usable).count();
+        let Some(known) = shard.records.get_mut(&ino).filter(|_| usable > NAMES_MAX) else {
+            return Vec::new();
+        };
+        known.given.retain(|it| it.state != NameState::Expired);
+        known.given.iter_mut().for_each(|it| it.state = NameState::Expiring);
+        known.given.iter().map(|it| it.cached(ino)).collect()
     }
 
-    /// The same for a name that the kernel may cache for this long without a promise. An expiry that
+    /// Records that the masters have just shown these attributes for a name that the kernel has.
+    pub fn confirms(&self, attr: &Attr, name: &Name) {
+        let ino = InodeId(attr.inode);
+        if let Some(known) = self.shard(ino).records.get_mut(&ino)
+            && let Some(given) = known.given.iter_mut().find(|it| it.name == *name)
+        {
+            given.change = attr.change;
+        }
+    }
+
+    /// Records that the kernel may cache a name for this long without a promise. An expiry that
     /// has begun since [`KernelView::gives`] does not cover this answer.
     pub fn times(&self, attr: &Attr, name: (InodeId, &[u8]), ttl: Duration) {
         if let Some(given) = self.shard(InodeId(attr.inode)).give(attr, name) {
@@ -364,7 +399,15 @@ impl KernelView {
     pub fn names_of(&self, ino: InodeId) -> Vec<Name> {
         let shard = self.shard(ino);
         let withdrawn = shard.records.get(&ino).and_then(|known| known.withdrawn.as_deref());
-        shard.given(ino).iter().map(|it| &it.name).chain(withdrawn).cloned().collect()
+        shard
+            .given(ino)
+            .iter()
+            .rev()
+            .take(LATEST_NAMES)
+            .map(|it| &it.name)
+            .chain(withdrawn)
+            .cloned()
+            .collect()
     }
 
     /// The name that the kernel has got last for this inode.

@@ -46,6 +46,7 @@ pub static SUBJECT: Subject = Subject {
         replaced_unseen::BETWEEN_LOOKUPS,
         repeated_renames::AFTER_FAILED_OPEN,
         repeated_renames::AFTER_LATE_ANSWER,
+        repeated_renames::BESIDE_LINKS,
         attribute_age::SCENARIO,
         truncate_under_reader::SCENARIO,
         listed_while_renamed::SCENARIO,

@@ -264,6 +264,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a rename succeeds twice if it takes its source from the cache after a call that ended unseen";
     LATE_ANSWER_RENEWS_FORMER_NAME in [rename_after_late_answer 4]:
         "a rename succeeds twice, because a stalled thread has renewed its source after the expiry";
+    MANY_LINKS_HIDE_SOURCE in [rename_beside_links 4]:
+        "a rename succeeds twice, because the mount has forgotten its source among the file's links";
     REPEATED_WALK_GETS_STAND_IN in [deployment_unseen 4]:
         "a repeated open fails if both its file and a directory in its path were renamed";
     OLD_KERNEL_KEEPS_FORMER_NAME in [replaced_unseen 4]:

@@ -46,6 +46,20 @@ pub const AFTER_LATE_ANSWER: Scenario = Scenario {
     ..AFTER_FAILED_OPEN
 };
 
+pub const BESIDE_LINKS: Scenario = Scenario {
+    name: "rename_beside_links",
+    about: "the kernel has cached the source of a rename, and then many other names of its file",
+    must_count: &[stats::OPERATIONS],
+    run: |seed| {
+        Box::pin(async move {
+            let day = CalmDay::new(seed).shares(false).latency_us(200, 500).begin().await;
+            let program = day.program(1, rename_beside_links);
+            program.ends(Duration::from_secs(500), "the programs do not end").await;
+        })
+    },
+    ..AFTER_FAILED_OPEN
+};
+
 /// O1: the file can be renamed only once.
 fn check_one_wins(source: &str, outcomes: [Result<(), Errno>; 2]) {
     if !outcomes.contains(&Ok(())) || !outcomes.contains(&Err(Errno::ENOENT)) {
@@ -145,6 +159,34 @@ async fn rename_after_late_answers(machine: Machine) {
         let (_, renamed) = tokio::join!(stalled.stat(&job), renames);
         kernel.next_late_ms.store(0, Relaxed);
 
+        check_one_wins(&job, [renamed, user.rename(&job, &claimed).await]);
+    }
+}
+
+/// Each round's file has more links than the one before.
+async fn rename_beside_links(machine: Machine) {
+    let ttl = machine.config.limits.attr_ttl;
+    let other = Kernel::new(machine.mount().await, ttl, machine.rng("other"));
+    let kernel = Kernel::new(machine.mount().await, ttl, machine.rng("kernel"));
+    let (mut rival, user) = (other.process(), kernel.process());
+
+    for count in (0..100).step_by(10) {
+        let [job, claimed] = [format!("job{count}"), format!("done{count}/job")];
+        let links = Vec::from_iter((0..count).map(|number| format!("{job}.{number}")));
+        calm(rival.mkdir(&format!("done{count}")).await);
+        create(&mut rival, &job).await;
+        for link in &links {
+            calm(rival.link(&job, link).await);
+        }
+        sync_names(&mut rival).await;
+        // The mount may remember that the names were absent.
+        tokio::time::sleep(ttl * 2).await;
+
+        for path in [&job].into_iter().chain(&links) {
+            calm(user.stat(path).await);
+        }
+        let renamed = rival.rename(&job, &claimed).await;
+        sync_names(&mut rival).await;
         check_one_wins(&job, [renamed, user.rename(&job, &claimed).await]);
     }
 }
