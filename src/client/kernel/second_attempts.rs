@@ -40,7 +40,10 @@ const DIRECTORIES_AT_ONCE: usize = 4;
 enum Fate {
     Unchanged,
     Removed,
+    /// It leads to another regular file.
     Replaced,
+    /// It leads to another inode of any other type, through which a path may go on.
+    Redirected,
 }
 
 /// A name in a path, and the inode that the kernel has got for it.
@@ -110,7 +113,8 @@ impl Frontend {
                 };
 
                 if found.inode != ino.get() {
-                    fates.push((dir, Fate::Replaced));
+                    let is_file = found.kind() == FileKind::Regular;
+                    fates.push((dir, if is_file { Fate::Replaced } else { Fate::Redirected }));
                     let is_directory = found.kind() == FileKind::Directory;
                     successor = is_directory.then_some(InodeId(found.inode)).or(successor);
                 } else if ino == call.ino {
@@ -153,8 +157,10 @@ impl Frontend {
 
         let is_anywhere = guard!(REPEATED_WALK_GETS_STAND_IN, has_changed);
         let mut names = self.view.unexpired_names(|dir| is_anywhere || near.contains(&dir));
-        // A directory elsewhere may get new names all the time, and would delay each call.
-        names.retain(|it| near.contains(&it.name.0) || !self.revoker.may_be_renewed(it));
+        if !fates.iter().any(|(_, fate)| matches!(fate, Fate::Removed | Fate::Redirected)) {
+            // A file may be replaced many times a second, and late answers elsewhere would delay each call.
+            names.retain(|it| near.contains(&it.name.0) || !self.revoker.may_be_renewed(it));
+        }
         let mut by_directory = CachedName::by_directory(names);
         let is_own = |dir| call.locks_directory() && dir == call.ino;
         by_directory.retain(|dir, _| !is_own(*dir) && !self.revoker.is_blocked(*dir));
@@ -175,7 +181,9 @@ impl Frontend {
             return Duration::ZERO;
         }
 
-        let neighbours = self.view.unexpired_names(|dir| fates.contains(&(dir, Fate::Replaced)));
+        let is_replaced =
+            |dir| [Fate::Replaced, Fate::Redirected].iter().any(|it| fates.contains(&(dir, *it)));
+        let neighbours = self.view.unexpired_names(is_replaced);
         let others = neighbours.iter().filter(|cached| cached.ino != call.ino);
         let last = others.map(|cached| self.revoker.usable_until(cached)).max().unwrap_or_default();
         (last + Duration::from_millis(1)).since(now()).min(LAPSE_WAIT)
