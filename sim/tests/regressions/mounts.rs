@@ -51,6 +51,12 @@ pub const ALL: &[Regression] = regressions! {
         Bug("LATE_ANSWER_RENEWS_FORMER_NAME");
     many_links_do_not_hide_the_source_of_a_rename in rename_beside_links:
         Bug("MANY_LINKS_HIDE_SOURCE");
+    a_successor_knows_the_source_of_a_rename in rename_after_new_process:
+        Bug("SUCCESSOR_FORGETS_SOURCE");
+    a_rename_from_before_a_crash_reaches_the_masters in rename_after_new_process:
+        Bug("CRASH_HIDES_SOURCE");
+    the_record_of_a_promised_source_is_not_pruned in rename_after_pruning:
+        Bug("PRUNING_HIDES_SOURCE");
     a_truncated_file_lingers_after_its_removal in cut_then_removed:
         Bug("PURGE_OF_CUTS_ENDS_LINGERING");
     a_job_that_waits_for_the_majority_hides_no_outage in outage_during_job:

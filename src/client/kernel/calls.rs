@@ -79,6 +79,9 @@ impl Frontend {
     pub fn begin(&self, caller: Caller, kind: Kind, ino: InodeId) -> Call {
         self.counters.count(kind);
         self.revoker.unapplied.sees(caller.thread, kind);
+        if kind == Kind::Lookup {
+            self.check_for_earlier_rename(ino);
+        }
         let attempt = match caller.thread {
             0 => self.callers.unnumbered.attempt(kind, ino),
             thread => self.callers.attempt(thread, kind),

@@ -44,7 +44,10 @@ impl Cacheable {
 impl Frontend {
     /// [`Frontend::lookup`] from the client's caches; `None` if the masters must be asked.
     pub fn lookup_cached(&self, call: Call, name: &[u8]) -> Option<Result<Cacheable, Errno>> {
-        let must_wait = call.attempt == Attempt::Second || self.drops_old_name();
+        let must_wait = call.attempt == Attempt::Second
+            || self.drops_old_name()
+            || self.earlier_renames.reads_queue_until().is_some()
+            || self.earlier_renames.end_in(call.ino).is_some();
         if export::is_dots(name) || must_wait || self.is_squashed(call) {
             return None;
         }
@@ -63,6 +66,7 @@ impl Frontend {
     /// Finds a name in a directory.
     pub async fn lookup(&self, call: Call, name: &[u8]) -> Result<Cacheable, Errno> {
         let call = self.callers.for_lookup(call, name);
+        self.await_queue().await;
         let _doubt = self.revoker.keep_doubt(call.ino);
         self.await_old_names().await;
         let parent = call.ino;
@@ -83,7 +87,8 @@ impl Frontend {
         };
         if let Some(attr) = found.as_ref().ok().filter(|_| !export::is_dots(name)) {
             let former = self.former_names((parent, name), attr);
-            if !former.is_empty()
+            let may_be_held = !former.is_empty() || self.earlier_renames.end_in(parent).is_some();
+            if may_be_held
                 && let Some(stand_in) = Box::pin(self.stand_in_for(call, name, attr, former)).await
             {
                 return self.settle(call, Ok(stand_in));

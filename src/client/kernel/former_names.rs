@@ -16,7 +16,7 @@ use super::promises::Name;
 use super::view::CachedName;
 use super::{Cacheable, Call, Frontend};
 use futures_util::FutureExt;
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join, join_all};
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, FileKind};
 use mooseng_core::seam::now;
@@ -83,12 +83,14 @@ impl Frontend {
             // A call that is no rename needs no answer, and the names stay in doubt.
             former.clear();
         }
-        if former.is_empty() {
+        let earlier_rename = self.earlier_renames.end_in(call.ino);
+        if former.is_empty() && earlier_rename.is_none() {
             return None;
         }
 
         tracing::trace!(attr.inode, ?former, "inode has former names");
         let expired = self.expire_names(attr, former, is_target);
+        let expired = join(expired, OptionFuture::from(earlier_rename));
         let ttl = match is_target {
             Some(false) => return None,
             Some(true) => RENAME_TTL,
@@ -107,7 +109,7 @@ impl Frontend {
     }
 
     fn may_be_source(&self, ino: InodeId, name: &Name, sources: &PossibleSources) -> bool {
-        let is_usable = |cached| sources.since <= self.revoker.usable_until(&cached);
+        let is_usable = |cached: CachedName| sources.since <= cached.times.usable_until;
         let is_cached = self.view.cached(ino, name).is_some_and(is_usable);
         guard!(ENDED_WALK_TRUSTS_RENAME, sources.looked_up.contains(name))
             || guard!(ENDED_CALL_HIDES_CACHED_SOURCE, is_cached)
@@ -136,7 +138,7 @@ impl Frontend {
         let revoker = self.revoker.clone();
         let expire_all = async move {
             if revoker.expiry().is_none() {
-                let lapse = names.iter().map(|cached| revoker.usable_until(cached)).max();
+                let lapse = names.iter().map(|cached| cached.times.usable_until).max();
                 let wait = lapse.unwrap_or_default().since(now()) + Duration::from_millis(1);
                 tokio::time::sleep(wait.min(SURPLUS_WAIT / 2)).await;
             }

@@ -6,6 +6,7 @@
 //! [`Frontend::settle`]. The crate `fuse` only translates requests and answers, and implements
 //! [`KernelCache`].
 
+mod after_crash;
 mod cached_listings;
 mod calls;
 mod directories;
@@ -131,6 +132,7 @@ pub struct Frontend {
     /// Has a receiver for each drop of a moved directory's old name that is under way.
     old_names: tokio::sync::watch::Sender<()>,
     stand_ins: former_names::StandIns,
+    earlier_renames: after_crash::EarlierRenames,
     directories: Directories,
     parts: parts::Parts,
     warned: hazards::Warned,
@@ -162,6 +164,7 @@ impl Frontend {
             claims: snapshots::Claims::default(),
             old_names: Default::default(),
             stand_ins: Default::default(),
+            earlier_renames: Default::default(),
             directories: Directories::default(),
             parts: parts::Parts::default(),
             warned: hazards::Warned::default(),
@@ -224,11 +227,12 @@ impl Frontend {
         self.view.names(ino, &self.pruning());
     }
 
-    fn pruning(&self) -> Pruning<impl Fn(InodeId) -> bool> {
+    fn pruning(&self) -> Pruning<impl Fn(InodeId) -> bool, impl Fn() -> Duration> {
         let limits = &self.client.limits;
         let is_open = |ino| self.files.opens(ino).any();
         let records_max = limits.inodes_cached_max * 3 / 4;
-        let age_min = limits.name_use_max();
+        // A rename whose lookup waits has got its source before that.
+        let age_min = || limits.name_use_max() + self.revoker.longest_lock();
         Pruning { records_max, age_min, is_open }
     }
 }

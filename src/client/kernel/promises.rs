@@ -58,8 +58,6 @@ pub(super) struct Promises {
     /// Directories whose names get no time to live, each until this time.
     suspended: BTreeMap<InodeId, Mono>,
     pruned_above: usize,
-    /// When the latest promise of a name ended that has been pruned.
-    pruned_until: Mono,
     /// Promises that are not in the maps yet, and the bytes of their names in a row. Entering many
     /// at once takes a fraction of the time, because the maps are then in the processor's cache.
     recent: Vec<Recent>,
@@ -85,16 +83,10 @@ impl Promises {
             > self.pruned_above.max(shrunk!(PRUNED_ABOVE).min(most / 2))
         {
             self.attrs.retain(|_, promise| now < promise.until);
-            let ended = self.names.extract_if(.., |_, promise| promise.until <= now);
-            self.pruned_until = ended.map(|(_, it)| it.until).fold(self.pruned_until, Mono::max);
+            self.names.retain(|_, promise| now < promise.until);
             self.pruned_above = self.attrs.len().max(self.names.len()) * 3 / 2;
         }
         self.attrs.len().max(self.names.len()) + self.recent.len() < most
-    }
-
-    /// Until when the kernel may have relied on a promise of this name.
-    pub fn name_until(&self, name: &Name) -> Mono {
-        self.names.get(name).map_or(Mono(0), |promise| promise.until).max(self.pruned_until)
     }
 
     /// Lets the kernel cache no name in a directory until this time.
@@ -229,7 +221,7 @@ impl Frontend {
         }
         drop(promises);
         if let Some(name) = name.filter(|name| !export::is_dots(name.1)) {
-            self.view.promises(attr, name);
+            self.view.times(attr, name, ttl);
         }
         ttl
     }

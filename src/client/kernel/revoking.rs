@@ -300,23 +300,14 @@ impl Revoker {
         _ = Box::pin(tokio::time::timeout(APPLIED_AFTER, task)).await;
     }
 
-    /// Until when the kernel may use a name without a lookup.
-    pub fn usable_until(&self, cached: &CachedName) -> Mono {
-        if cached.times.is_promise_void {
-            return cached.times.timed_until;
-        }
-        self.entered().name_until(&cached.name).max(cached.times.timed_until)
-    }
-
-    /// When the kernel has last got a time to live for a name.
-    fn answered(&self, cached: &CachedName) -> Mono {
-        let promised = self.entered().names.get(&cached.name).map(|promise| promise.at);
-        promised.unwrap_or_default().max(cached.times.answered)
+    /// For how long the oldest request under way has kept a directory locked.
+    pub fn longest_lock(&self) -> Duration {
+        self.locks.lock().iter().map(|lock| now().since(lock.since)).max().unwrap_or_default()
     }
 
     /// Whether an answer that the kernel has yet to apply may renew a name after its expiry.
     pub fn may_be_renewed(&self, cached: &CachedName) -> bool {
-        self.expiry().is_some() && self.is_unapplied(self.answered(cached))
+        self.expiry().is_some() && self.is_unapplied(cached.times.answered)
     }
 
     /// Has the kernel drop a name, with all that is mounted below it.
@@ -331,7 +322,7 @@ impl Revoker {
         let drops = guard!(OLD_KERNEL_KEEPS_FORMER_NAME, is_gone);
         let change = self.expiry().or(drops.then_some(NameChange::Gone));
         if change == Some(NameChange::Expired) {
-            self.await_applied(self.answered(cached)).await;
+            self.await_applied(cached.times.answered).await;
         }
 
         let (dir, name) = &cached.name;
@@ -345,11 +336,11 @@ impl Revoker {
     pub async fn expire_in(&self, dir: InodeId, mut names: Vec<CachedName>) {
         let mut changes = Vec::new();
         if let Some(change) = self.expiry() {
-            let answered = names.iter().map(|cached| self.answered(cached)).max();
+            let answered = names.iter().map(|cached| cached.times.answered).max();
             self.await_applied(answered.unwrap_or_default()).await;
             changes.extend(names.iter().map(|cached| (cached.name.1.clone(), change)));
         } else {
-            names.retain(|cached| self.usable_until(cached) < now());
+            names.retain(|cached| cached.times.usable_until < now());
         }
 
         if !names.is_empty() {

@@ -185,7 +185,7 @@ impl Frontend {
             |dir| [Fate::Replaced, Fate::Redirected].iter().any(|it| fates.contains(&(dir, *it)));
         let neighbours = self.view.unexpired_names(is_replaced);
         let others = neighbours.iter().filter(|cached| cached.ino != call.ino);
-        let last = others.map(|cached| self.revoker.usable_until(cached)).max().unwrap_or_default();
+        let last = others.map(|cached| cached.times.usable_until).max().unwrap_or_default();
         (last + Duration::from_millis(1)).since(now()).min(LAPSE_WAIT)
     }
 }

@@ -207,7 +207,8 @@ impl Frontend {
 
     /// The first part of [`Frontend::take_over`], which changes only this process's memory.
     pub fn take_in(&self, from: &Handover) {
-        from.records.iter().for_each(|record| self.view.take_over(record));
+        let names_last = self.client.limits.name_use_max();
+        from.records.iter().for_each(|record| self.view.take_over(record, names_last));
         for dir in &from.dirs {
             self.directories.go_on_at(dir.handle);
             self.directories.open(self.client.taken_dir(dir));
@@ -233,6 +234,7 @@ impl Frontend {
         let client = &self.client;
         if crashes > 0 {
             client.cache.syncs.add_unknown();
+            self.earlier_renames.expect();
         }
         let last = u64::from(crashes).wrapping_mul(HANDLES_MAX);
         let lost = Handover { last_file: last, last_lost_file: last, ..Handover::default() };

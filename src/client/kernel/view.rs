@@ -5,7 +5,8 @@
 //! inode, it returns that one answer. So a record ends when the whole count is returned.
 //!
 //! The kernel may cache many millions of inodes, so old records end earlier. That is safe for an
-//! inode that is not open: an open that finds no record of the pages makes the kernel drop them.
+//! inode that is not open and has no usable name: an open that finds no record of the pages makes
+//! the kernel drop them.
 
 use super::file::{FileState, Present, Shown, Version};
 use super::promises::Name;
@@ -13,7 +14,7 @@ use crate::Handle;
 use crate::cache::truncated_tail::APPLIED_AFTER;
 use bytes::Bytes;
 use mooseng_core::ids::InodeId;
-use mooseng_core::pb::{Attr, KernelRecord};
+use mooseng_core::pb::{Attr, KernelName, KernelRecord};
 use mooseng_core::seam::{Mono, Mutex, MutexGuard, now};
 use mooseng_core::{guard, mark};
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,21 +77,23 @@ impl GivenName {
         CachedName { ino, name: self.name.clone(), times: self.times, serial: self.serial }
     }
 
+    fn handed(&self) -> KernelName {
+        KernelName { parent: self.name.0.get(), name: self.name.1.clone(), change: self.change }
+    }
+
     /// Whether the name may have stopped leading to the inode, which has another name too.
     fn may_be_stale(&self, attr: &Attr) -> bool {
         !attr.has_hard_links() || self.change != attr.change
     }
 }
 
-/// The times of a name. Those of its promise are in [`super::promises`].
+/// The time to live of a name.
 #[derive(Clone, Copy, Default)]
 pub struct NameTimes {
-    /// When the kernel has last got a time to live for it that no notice ends.
+    /// When the kernel has last got one.
     pub answered: Mono,
-    /// Until when the kernel may use it by that time to live.
-    pub timed_until: Mono,
-    /// The kernel has expired it since its last promise.
-    pub is_promise_void: bool,
+    /// Until when the kernel may use the name without a lookup.
+    pub usable_until: Mono,
 }
 
 /// A name of an inode, as the kernel had it at some moment.
@@ -210,11 +213,11 @@ impl Shard {
 }
 
 /// Which records may end before the kernel has dropped their inode.
-pub struct Pruning<F> {
+pub struct Pruning<F, A> {
     /// About this many records are kept.
     pub records_max: usize,
     /// A younger record stays, because the kernel may still use the attributes that it got.
-    pub age_min: Duration,
+    pub age_min: A,
     /// Whether a file is open.
     pub is_open: F,
 }
@@ -231,7 +234,11 @@ impl KernelView {
     }
 
     /// Counts an answer that names an inode. Must be called before the kernel gets the answer.
-    pub fn names(&self, ino: InodeId, pruning: &Pruning<impl Fn(InodeId) -> bool>) {
+    pub fn names(
+        &self,
+        ino: InodeId,
+        pruning: &Pruning<impl Fn(InodeId) -> bool, impl Fn() -> Duration>,
+    ) {
         let mut shard = self.shard(ino);
         let known = shard.records.entry(ino).or_default();
         known.lookups += 1;
@@ -242,14 +249,21 @@ impl KernelView {
     }
 
     /// Ends the older half of the records.
-    fn prune(shard: &mut Shard, pruning: &Pruning<impl Fn(InodeId) -> bool>) {
+    fn prune(
+        shard: &mut Shard,
+        pruning: &Pruning<impl Fn(InodeId) -> bool, impl Fn() -> Duration>,
+    ) {
         let mut times: Vec<Mono> = shard.records.values().map(|known| known.named_at).collect();
         let before = times.len();
         let now = now();
+        let age_min = (pruning.age_min)();
         let median = *times.select_nth_unstable(before / 2).1;
         shard.records.retain(|ino, known| {
-            let is_old = known.named_at <= median && now.since(known.named_at) > pruning.age_min;
-            !is_old || known.directories > 0 || (pruning.is_open)(*ino)
+            let is_old = known.named_at <= median && now.since(known.named_at) > age_min;
+            // A rename may take a promised name from the kernel's cache long after its answer.
+            let is_usable = |it: &GivenName| now < it.times.usable_until + age_min;
+            let may_be_source = guard!(PRUNING_HIDES_SOURCE, known.given.iter().any(is_usable));
+            !is_old || may_be_source || known.directories > 0 || (pruning.is_open)(*ino)
         });
         let left = shard.records.len();
         if left < before {
@@ -275,15 +289,16 @@ impl KernelView {
     /// of a directory.
     pub fn hand_over(
         &self,
-        pruning: &Pruning<impl Fn(InodeId) -> bool>,
+        pruning: &Pruning<impl Fn(InodeId) -> bool, impl Fn() -> Duration>,
         present: impl Fn(InodeId) -> Present,
     ) -> Vec<KernelRecord> {
         let mut all = Vec::new();
         let now = now();
+        let age_min = (pruning.age_min)();
         for shard in &self.shards {
             for (ino, known) in &mut shard.lock().records {
                 let is_open = matches!(known.content, Content::File(_)) && (pruning.is_open)(*ino);
-                if !is_open && known.name.is_none() && now.since(known.named_at) > pruning.age_min {
+                if !is_open && known.name.is_none() && now.since(known.named_at) > age_min {
                     continue;
                 }
                 let (shown, pages) = match &mut known.content {
@@ -293,6 +308,7 @@ impl KernelView {
                 };
                 let (parent, name) = known.name.as_deref().cloned().unwrap_or_default();
                 let shown = shown.map(|it| it.handed(&present(*ino)));
+                let names = known.given.iter().filter(|it| it.state != NameState::Expired);
                 all.push(KernelRecord {
                     inode: ino.get(),
                     lookups: known.lookups,
@@ -300,14 +316,15 @@ impl KernelView {
                     name,
                     shown,
                     pages,
+                    names: names.map(GivenName::handed).collect(),
                 });
             }
         }
         all
     }
 
-    /// Adds a record of a predecessor.
-    pub fn take_over(&self, from: &KernelRecord) {
+    /// Adds a record of a predecessor. The kernel may use its names for as long as `names_last`.
+    pub fn take_over(&self, from: &KernelRecord, names_last: Duration) {
         let content = match (from.shown.map(Shown::taken), &from.pages) {
             (Some(shown), Some(pages)) => Content::File(Box::new(FileState::taken(shown, pages))),
             (shown, _) => shown.map_or(Content::Unknown, Content::Attributes),
@@ -316,7 +333,15 @@ impl KernelView {
             .then(|| Box::new((InodeId(from.parent), Bytes::copy_from_slice(&from.name))));
         let lookups = from.lookups;
         let known = Known { lookups, named_at: now(), name, content, ..Default::default() };
-        self.shard(InodeId(from.inode)).records.insert(InodeId(from.inode), known);
+        let mut shard = self.shard(InodeId(from.inode));
+        shard.records.insert(InodeId(from.inode), known);
+
+        for handed in from.names.iter().filter(|_| guard!(SUCCESSOR_FORGETS_SOURCE, true)) {
+            let attr = Attr { inode: from.inode, change: handed.change, ..Attr::default() };
+            if let Some(given) = shard.give(&attr, (InodeId(handed.parent), &handed.name)) {
+                given.times = NameTimes { answered: now(), usable_until: now() + names_last };
+            }
+        }
     }
 
     // ---- the names of an inode ----
@@ -347,20 +372,13 @@ impl KernelView {
         }
     }
 
-    /// Records that the kernel may cache a name for this long without a promise. An expiry that
-    /// has begun since [`KernelView::gives`] does not cover this answer.
+    /// Records that the kernel may cache a name for this long. An expiry that has begun since
+    /// [`KernelView::gives`] does not cover this answer.
     pub fn times(&self, attr: &Attr, name: (InodeId, &[u8]), ttl: Duration) {
         if let Some(given) = self.shard(InodeId(attr.inode)).give(attr, name) {
             given.times.answered = now();
             // The time begins only when the kernel applies the answer.
-            given.times.timed_until = given.times.timed_until.max(now() + ttl + APPLIED_AFTER);
-        }
-    }
-
-    /// The same for a name with a promise.
-    pub fn promises(&self, attr: &Attr, name: (InodeId, &[u8])) {
-        if let Some(given) = self.shard(InodeId(attr.inode)).give(attr, name) {
-            given.times.is_promise_void = false;
+            given.times.usable_until = given.times.usable_until.max(now() + ttl + APPLIED_AFTER);
         }
     }
 
@@ -426,7 +444,7 @@ impl KernelView {
     pub fn has_expired(&self, cached: &CachedName) {
         if let Some(given) = self.shard(cached.ino).unchanged(cached) {
             given.state = NameState::Expired;
-            given.times = NameTimes { is_promise_void: true, ..NameTimes::default() };
+            given.times = NameTimes::default();
         }
     }
 
@@ -589,8 +607,8 @@ mod tests {
         view.shards.iter().map(|shard| shard.lock().records.len()).sum()
     }
 
-    fn pruning() -> Pruning<impl Fn(InodeId) -> bool> {
-        Pruning { records_max: 160, age_min: Duration::ZERO, is_open: |ino| ino == FILE }
+    fn pruning() -> Pruning<impl Fn(InodeId) -> bool, impl Fn() -> Duration> {
+        Pruning { records_max: 160, age_min: || Duration::ZERO, is_open: |ino| ino == FILE }
     }
 
     #[test]

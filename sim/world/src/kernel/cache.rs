@@ -159,6 +159,11 @@ impl Cache {
         }
     }
 
+    /// FUSE_NOTIFY_INC_EPOCH, which takes no lock.
+    pub fn expire_all_names(&self) {
+        self.entries.lock().values_mut().for_each(|entry| entry.valid_until = Mono(0));
+    }
+
     /// Drops a cached name if it leads to this inode.
     pub fn drop_entry(&self, dir: InodeId, name: &str, ino: InodeId) {
         let mut entries = self.entries.lock();

@@ -152,6 +152,21 @@ impl Kernel {
         request(&self.frontend());
     }
 
+    /// The mount's process crashes while it has no request, and the next ones wait in the queue. Returns
+    /// when a process with the `next` client serves the mount.
+    pub async fn survive_crash(&self, next: impl Future<Output = Arc<Client>>) {
+        self.set_paused(true);
+        let client = next.await;
+        let new = frontend(&client, self.connection.ttl, &self.cache, self.is_old);
+        if !self.is_old {
+            self.cache.expire_all_names();
+        }
+
+        new.follow_crashes(1);
+        *self.connection.process.lock() = (client, new);
+        self.set_paused(false);
+    }
+
     /// Hands the mount to a client that has joined its session. After an error the old one goes on.
     ///
     /// With a `way_back` the successor ends before it has confirmed the handover, and the old

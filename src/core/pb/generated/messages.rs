@@ -5906,7 +5906,7 @@ pub struct HandedUser {
 }
 /// What the kernel has of an inode. The fields are those of src/client/kernel/view.rs and file.rs.
 #[allow(clippy::all)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KernelRecord {
     #[prost(uint64, tag = "1")]
     pub inode: u64,
@@ -5920,6 +5920,19 @@ pub struct KernelRecord {
     pub shown: ::core::option::Option<KernelSize>,
     #[prost(message, optional, tag = "6")]
     pub pages: ::core::option::Option<KernelPages>,
+    #[prost(message, repeated, tag = "7")]
+    pub names: ::prost::alloc::vec::Vec<KernelName>,
+}
+/// A name by which a rename may hold the inode.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KernelName {
+    #[prost(uint64, tag = "1")]
+    pub parent: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub change: u64,
 }
 /// Without change, the kernel may have bytes that were lost.
 #[allow(clippy::all)]

@@ -47,6 +47,8 @@ pub static SUBJECT: Subject = Subject {
         repeated_renames::AFTER_FAILED_OPEN,
         repeated_renames::AFTER_LATE_ANSWER,
         repeated_renames::BESIDE_LINKS,
+        repeated_renames::AFTER_NEW_PROCESS,
+        repeated_renames::AFTER_PRUNING,
         attribute_age::SCENARIO,
         truncate_under_reader::SCENARIO,
         listed_while_renamed::SCENARIO,

@@ -266,6 +266,12 @@ pub(super) const ALL: &[Planted] = planted! {
         "a rename succeeds twice, because a stalled thread has renewed its source after the expiry";
     MANY_LINKS_HIDE_SOURCE in [rename_beside_links 4]:
         "a rename succeeds twice, because the mount has forgotten its source among the file's links";
+    SUCCESSOR_FORGETS_SOURCE in [rename_after_new_process 2]:
+        "a rename succeeds twice, because the kernel has cached its source before a takeover";
+    CRASH_HIDES_SOURCE in [rename_after_new_process 2]:
+        "a rename succeeds twice, because it has begun before the mount was restarted after a crash";
+    PRUNING_HIDES_SOURCE in [rename_after_pruning 4]:
+        "a rename succeeds twice, because the mount has pruned the record of its promised source";
     REPEATED_WALK_GETS_STAND_IN in [deployment_unseen 4]:
         "a repeated open fails if both its file and a directory in its path were renamed";
     OLD_KERNEL_KEEPS_FORMER_NAME in [replaced_unseen 4]:

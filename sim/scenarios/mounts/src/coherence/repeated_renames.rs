@@ -4,13 +4,17 @@
 //! Checked: exactly one of the renames succeeds (O1). Not checked: faults.
 
 use super::replaced_unseen::{create, sync_names};
+use mooseng_client::ClientConfig;
 use mooseng_core::errno::Errno;
+use mooseng_core::limits::Limits;
 use mooseng_sim_support::calm_day::{CalmDay, Machine};
 use mooseng_sim_support::files::calm;
+use mooseng_sim_world::cluster::mounts::{connect, upgrade};
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::{Kernel, O_RDWR, Process};
 use mooseng_sim_world::scenario::Scenario;
 use mooseng_sim_world::stats;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -54,6 +58,35 @@ pub const BESIDE_LINKS: Scenario = Scenario {
         Box::pin(async move {
             let day = CalmDay::new(seed).shares(false).latency_us(200, 500).begin().await;
             let program = day.program(1, rename_beside_links);
+            program.ends(Duration::from_secs(500), "the programs do not end").await;
+        })
+    },
+    ..AFTER_FAILED_OPEN
+};
+
+pub const AFTER_NEW_PROCESS: Scenario = Scenario {
+    name: "rename_after_new_process",
+    about: "the kernel has got the source of a rename before a takeover or a crash of the mount",
+    must_count: &[stats::OPERATIONS, stats::TAKEOVERS],
+    run: |seed| {
+        Box::pin(async move {
+            let day = CalmDay::new(seed).shares(false).latency_us(200, 500).begin().await;
+            let program = day.program(1, rename_after_new_processes);
+            program.ends(Duration::from_secs(500), "the programs do not end").await;
+        })
+    },
+    ..AFTER_FAILED_OPEN
+};
+
+pub const AFTER_PRUNING: Scenario = Scenario {
+    name: "rename_after_pruning",
+    about: "the kernel has long cached the source of a rename, and the mount has too many records",
+    must_count: &[stats::OPERATIONS],
+    run: |seed| {
+        Box::pin(async move {
+            let day = CalmDay::new(seed).shares(true).production_limits().latency_us(2_000, 5_000);
+            let day = day.begin().await;
+            let program = day.program(1, rename_after_pruning);
             program.ends(Duration::from_secs(500), "the programs do not end").await;
         })
     },
@@ -188,5 +221,86 @@ async fn rename_beside_links(machine: Machine) {
         let renamed = rival.rename(&job, &claimed).await;
         sync_names(&mut rival).await;
         check_one_wins(&job, [renamed, user.rename(&job, &claimed).await]);
+    }
+}
+
+/// Even rounds have a takeover. In odd ones the mount crashes, and the lookup of the rename's target
+/// waits for the next process, as does an open through two directories.
+async fn rename_after_new_processes(machine: Machine) {
+    const RESTART: Duration = Duration::from_millis(100);
+    let ttl = machine.config.limits.attr_ttl;
+    let other = Kernel::new(machine.mount().await, ttl, machine.rng("other"));
+    let kernel = Kernel::with_version(machine.mount().await, ttl, machine.rng("kernel"), false);
+    let (mut rival, user, mut reader) = (other.process(), kernel.process(), kernel.process());
+
+    let names = |round| ["job", "claimed", "dir"].map(|it| format!("{it}{round}"));
+    for [job, _, dir] in (0..ROUNDS / 4).map(names) {
+        create(&mut rival, &job).await;
+        calm(rival.mkdir(&dir).await);
+        calm(rival.mkdir(&format!("{dir}/in")).await);
+        create(&mut rival, &format!("{dir}/in/file")).await;
+    }
+    sync_names(&mut rival).await;
+
+    for round in 0..ROUNDS / 4 {
+        let [job, claimed, dir] = names(round);
+        tokio::time::sleep(ttl * 2).await;
+        calm(user.stat(".").await);
+        calm(user.stat(&job).await);
+        let renamed = rival.rename(&job, &claimed).await;
+        sync_names(&mut rival).await;
+
+        let again = if round.is_multiple_of(2) {
+            upgrade((&machine.context, &machine.config, ""), &kernel, |_| {}, None).await;
+            user.rename(&job, &claimed).await
+        } else {
+            let restarts = kernel.survive_crash(async {
+                tokio::time::sleep(RESTART).await;
+                machine.mount().await
+            });
+            let opens = async {
+                tokio::time::sleep(RESTART / 2).await;
+                let file = calm(reader.open(&format!("{dir}/in/file"), O_RDWR).await);
+                calm(reader.close(file).await);
+            };
+            tokio::join!(biased; restarts, user.rename(&job, &claimed), opens).1
+        };
+        check_one_wins(&job, [renamed, again]);
+    }
+}
+
+/// The sources stay promised to the kernel, while newer files fill the mount's records.
+async fn rename_after_pruning(machine: Machine) {
+    const RECORDS: usize = 256;
+    let limits = Limits { inodes_cached_max: RECORDS, ..(*machine.config.limits).clone() };
+    let config = ClientConfig { limits: Arc::new(limits), ..machine.config.clone() };
+    let client = connect(&machine.context, &config).await;
+    let ttl = config.limits.attr_ttl;
+    let other = Kernel::new(machine.mount().await, ttl, machine.rng("other"));
+    let kernel = Kernel::with_version(client, ttl, machine.rng("kernel"), false);
+    let (mut rival, user) = (other.process(), kernel.process());
+    let mut rng = machine.rng("delays");
+
+    let jobs = Vec::from_iter((0..ROUNDS).map(|round| format!("queue{round}/job")));
+    let fillers = Vec::from_iter((0..RECORDS * 2).map(|number| format!("filler{number}")));
+    for round in 0..ROUNDS {
+        calm(rival.mkdir(&format!("queue{round}")).await);
+    }
+    for path in jobs.iter().chain(&fillers) {
+        create(&mut rival, path).await;
+    }
+    for paths in [&jobs, &fillers] {
+        tokio::time::sleep(config.limits.name_use_max() * 3).await;
+        for path in paths {
+            calm(user.stat(path).await);
+        }
+    }
+
+    for job in &jobs {
+        let claimed = format!("{job}.claimed");
+        let delay = Duration::from_millis(rng.below(10));
+        let outcomes =
+            tokio::join!(rival.rename(job, &claimed), rename_after(delay, &user, job, &claimed));
+        check_one_wins(job, outcomes.into());
     }
 }
