@@ -59,12 +59,14 @@ impl Sent<'_> {
     }
 
     /// [`Sent::waited`] for a request that may have a path.
-    async fn waited_by_path<T>(
+    fn waited_by_path<T>(
         &self,
         call: Call,
         answer: impl Future<Output = Result<T, Errno>>,
-    ) -> Result<T, Errno> {
-        self.waited(async { self.frontend.prepare_retry(call, answer.await).await }).await
+    ) -> impl Future<Output = Result<T, Errno>> {
+        // Each future around it would hold a copy, and deep calls would overflow the stack.
+        let answer = Box::pin(answer);
+        self.waited(async move { self.frontend.prepare_retry(call, answer.await).await })
     }
 
     /// Waits for the result of one of the client's own methods, which the frontend must see before
