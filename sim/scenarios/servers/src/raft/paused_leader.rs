@@ -67,7 +67,11 @@ async fn run(seed: u64) {
 
         let counters =
             leader.view().get::<Counters>(&0).expect("intact tables").unwrap_or_default();
-        let ahead_ms = (counters.time_ns / 1_000_000).cast_signed() - world.wall_ms(&name);
+        // A leader whose clock has been wrong from the start uses the median of the clocks.
+        let mut clocks =
+            Vec::from_iter(world.names(Role::Master).iter().map(|it| world.wall_ms(it)));
+        clocks.sort_unstable();
+        let ahead_ms = (counters.time_ns / 1_000_000).cast_signed() - clocks[clocks.len() / 2];
         if leader.term() == term && ahead_ms > STEP_MS / 2 {
             violation(Oracle::History, format!("the time of the tables is {ahead_ms} ms ahead"));
         }
