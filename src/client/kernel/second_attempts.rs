@@ -15,7 +15,7 @@ use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, FileKind};
 use mooseng_core::seam::now;
-use mooseng_core::{guard, mark};
+use mooseng_core::{guard, mark, shrunk};
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
@@ -169,7 +169,7 @@ impl Frontend {
         let mut directories = Vec::from_iter(by_directory);
         directories.sort_by_key(|(dir, _)| !near.contains(dir));
         let expired = stream::iter(directories)
-            .for_each_concurrent(DIRECTORIES_AT_ONCE, |(dir, names)| {
+            .for_each_concurrent(shrunk!(DIRECTORIES_AT_ONCE), |(dir, names)| {
                 self.revoker.expire_in(dir, names)
             });
         _ = timeout(wait, expired).await;
