@@ -53,6 +53,8 @@ pub const ALL: &[Regression] = regressions! {
         Bug("MANY_LINKS_HIDE_SOURCE");
     a_successor_knows_the_source_of_a_rename in rename_after_new_process:
         Bug("SUCCESSOR_FORGETS_SOURCE");
+    a_rename_reaches_the_masters_after_a_takeover_without_names in rename_after_new_process:
+        Bug("UNKNOWN_NAME_IS_SOURCE");
     a_rename_from_before_a_crash_reaches_the_masters in rename_after_new_process:
         Bug("CRASH_HIDES_SOURCE");
     the_record_of_a_promised_source_is_not_pruned in rename_after_pruning:

@@ -91,21 +91,32 @@ impl Frontend {
         tracing::trace!(attr.inode, ?former, "inode has former names");
         let expired = self.expire_names(attr, former, is_target);
         let expired = join(expired, OptionFuture::from(earlier_rename));
-        let ttl = match is_target {
+        match is_target {
             Some(false) => return None,
-            Some(true) => RENAME_TTL,
+            Some(true) => {}
             None => {
                 let is_last = self.callers.fails_by_stand_in(call, attr.kind());
                 timeout(if is_last { LAST_WAIT } else { FIRST_WAIT }, expired).await.err()?;
-                Duration::ZERO
             }
-        };
+        }
+        Some(self.new_stand_in((call.ino, name), attr, is_target.is_some()))
+    }
+
+    /// The answer that gives a name to a new stand-in for this inode.
+    pub(super) fn new_stand_in(
+        &self,
+        name: (InodeId, &[u8]),
+        attr: &Attr,
+        is_for_rename: bool,
+    ) -> Cacheable {
         mark!("lookup answered with a stand-in");
         let inode = FIRST_STAND_IN + self.stand_ins.count.fetch_add(1, Relaxed);
         let attr = Attr { inode, has_acl: None, ..*attr };
         self.names(InodeId(inode));
-        self.view.gives(&attr, (call.ino, name));
-        Some(Cacheable { attr, ttl, name_ttl: Duration::ZERO })
+        self.view.gives(&attr, name);
+
+        let ttl = if is_for_rename { RENAME_TTL } else { Duration::ZERO };
+        Cacheable { attr, ttl, name_ttl: Duration::ZERO }
     }
 
     fn may_be_source(&self, ino: InodeId, name: &Name, sources: &PossibleSources) -> bool {

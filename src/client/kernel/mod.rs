@@ -30,6 +30,7 @@ mod second_attempts;
 mod snapshots;
 mod takeover;
 mod unapplied;
+mod unknown_names;
 mod view;
 mod writes;
 
@@ -133,6 +134,7 @@ pub struct Frontend {
     old_names: tokio::sync::watch::Sender<()>,
     stand_ins: former_names::StandIns,
     earlier_renames: after_crash::EarlierRenames,
+    unknown_names: unknown_names::UnknownNames,
     directories: Directories,
     parts: parts::Parts,
     warned: hazards::Warned,
@@ -165,6 +167,7 @@ impl Frontend {
             old_names: Default::default(),
             stand_ins: Default::default(),
             earlier_renames: Default::default(),
+            unknown_names: Default::default(),
             directories: Directories::default(),
             parts: parts::Parts::default(),
             warned: hazards::Warned::default(),

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// How long the kernel may cache what the mount shares. The kernel does so even while the mount's
 /// process is stopped.
-const SHARED_TTL: Duration = Duration::from_secs(300);
+pub(super) const SHARED_TTL: Duration = Duration::from_secs(300);
 /// For this long after a notice of an inode, its names get no time to live, so that the next
 /// notices need no lock of a directory.
 const BUSY_FOR: Duration = Duration::from_secs(2);

@@ -209,6 +209,10 @@ impl Frontend {
     pub fn take_in(&self, from: &Handover) {
         let names_last = self.client.limits.name_use_max();
         from.records.iter().for_each(|record| self.view.take_over(record, names_last));
+        // Version 0.5.0 passes no names on.
+        if from.records.iter().all(|record| record.names.is_empty()) {
+            self.unknown_names.last_for(names_last);
+        }
         for dir in &from.dirs {
             self.directories.go_on_at(dir.handle);
             self.directories.open(self.client.taken_dir(dir));
@@ -235,6 +239,9 @@ impl Frontend {
         if crashes > 0 {
             client.cache.syncs.add_unknown();
             self.earlier_renames.expect();
+            // A kernel before Linux 6.16 keeps the names that the crashed process has promised.
+            let names_last = super::promises::SHARED_TTL + client.limits.name_use_max();
+            self.unknown_names.last_for(names_last);
         }
         let last = u64::from(crashes).wrapping_mul(HANDLES_MAX);
         let lost = Handover { last_file: last, last_lost_file: last, ..Handover::default() };

@@ -178,7 +178,10 @@ impl Kernel {
     ) -> Result<(), &'static str> {
         let began_ns = trace::now_ns();
         let mut new = frontend(&to, self.connection.ttl, &self.cache, self.is_old);
-        let all = self.frontend().hand_over(to.session_nonce(), self).await?;
+        let mut all = self.frontend().hand_over(to.session_nonce(), self).await?;
+        if self.hands_no_names.load(std::sync::atomic::Ordering::Relaxed) {
+            all.records.iter_mut().for_each(|record| record.names.clear());
+        }
         self.dawdle().await;
         if let Some(way_back) = way_back {
             new.take_in(&all);

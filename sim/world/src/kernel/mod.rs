@@ -96,6 +96,8 @@ pub struct Kernel {
     rename_targets: Mutex<BTreeMap<u32, Vec<String>>>,
     /// The mount can see the system calls of programs. In a container it cannot.
     pub shows_calls: AtomicBool,
+    /// A takeover passes no names on, like one from version 0.5.0.
+    pub hands_no_names: AtomicBool,
     /// How long each call stalls before its second attempt, as if it waited for a lock, milliseconds.
     pub repeats_after_ms: AtomicU64,
     /// System calls so far.
@@ -130,6 +132,7 @@ impl Kernel {
             cache,
             between_directories: tokio::sync::Mutex::new(()),
             rename_targets: Mutex::default(),
+            hands_no_names: AtomicBool::new(false),
             repeats_after_ms: AtomicU64::new(0),
             shows_calls: AtomicBool::new(rng.fork("traced").chance(2, 3)),
             rng: Mutex::new(rng),

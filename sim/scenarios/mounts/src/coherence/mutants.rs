@@ -268,6 +268,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a rename succeeds twice, because the mount has forgotten its source among the file's links";
     SUCCESSOR_FORGETS_SOURCE in [rename_after_new_process 2]:
         "a rename succeeds twice, because the kernel has cached its source before a takeover";
+    UNKNOWN_NAME_IS_SOURCE in [rename_after_new_process 2]:
+        "a rename succeeds twice after a takeover from a version that passes no names on";
     CRASH_HIDES_SOURCE in [rename_after_new_process 2]:
         "a rename succeeds twice, because it has begun before the mount was restarted after a crash";
     PRUNING_HIDES_SOURCE in [rename_after_pruning 4]:

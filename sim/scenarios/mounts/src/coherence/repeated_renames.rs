@@ -224,8 +224,9 @@ async fn rename_beside_links(machine: Machine) {
     }
 }
 
-/// Even rounds have a takeover. In odd ones the mount crashes, and the lookup of the rename's target
-/// waits for the next process, as does an open through two directories.
+/// Even rounds have a takeover, and every second one passes no names on. In odd rounds the mount
+/// crashes, and the lookup of the rename's target waits for the next process, as does an open through two
+/// directories. The mount can see system calls only after a takeover without names.
 async fn rename_after_new_processes(machine: Machine) {
     const RESTART: Duration = Duration::from_millis(100);
     let ttl = machine.config.limits.attr_ttl;
@@ -244,6 +245,9 @@ async fn rename_after_new_processes(machine: Machine) {
 
     for round in 0..ROUNDS / 4 {
         let [job, claimed, dir] = names(round);
+        let has_no_names = round % 4 == 2;
+        kernel.hands_no_names.store(has_no_names, Relaxed);
+        kernel.shows_calls.store(has_no_names, Relaxed);
         tokio::time::sleep(ttl * 2).await;
         calm(user.stat(".").await);
         calm(user.stat(&job).await);
