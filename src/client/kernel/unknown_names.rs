@@ -15,7 +15,7 @@ use std::time::Duration;
 #[derive(Default)]
 pub(super) struct UnknownNames {
     until: OnceLock<Mono>,
-    /// Threads that have got a stand-in in that time. The kernel may look their target up once more.
+    /// Threads whose last lookup has found a stand-in. The kernel may repeat it after that time.
     renaming: Mutex<BTreeSet<u32>>,
 }
 
@@ -36,8 +36,10 @@ impl UnknownNames {
     /// Records the answer to a lookup of such a thread.
     fn answers(&self, thread: u32, is_stand_in: bool) {
         let mut renaming = self.renaming.lock();
-        if !renaming.remove(&thread) && is_stand_in {
+        if is_stand_in {
             renaming.insert(thread);
+        } else {
+            renaming.remove(&thread);
         }
     }
 }
