@@ -19,6 +19,8 @@ pub const ALL: &[Regression] = regressions! {
         Bug("CHOSEN_MASTER_STANDS_ONCE");
     restored_files_with_lost_bytes_leave_the_trash in restored:
         Mark("check of chunks waits for the trash");
+    an_outage_is_recorded_although_the_next_leader_does_not_last in outage_events:
+        Bug("OUTAGE_REPORTED_ONCE");
     a_last_copy_whose_read_has_failed_is_a_source_of_repair in last_copy:
         Bug("LAST_COPY_NOT_SALVAGED");
     a_lost_file_of_a_snapshot_is_listed_before_its_purge in last_copy:

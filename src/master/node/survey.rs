@@ -3,7 +3,7 @@
 
 use crate::Shared;
 use futures_util::future::join_all;
-use mooseng_core::ids::{NodeId, Term};
+use mooseng_core::ids::NodeId;
 use mooseng_core::limits::{Limits, VERSION};
 use mooseng_core::pb;
 use mooseng_core::seam::{self, Mono, Mutex};
@@ -34,21 +34,6 @@ impl Steady {
     }
 }
 
-/// The last time for which this master knew no leader. The next leader may have been down
-/// meanwhile, so it asks the others.
-#[derive(Default)]
-pub(crate) struct Outage {
-    pub length: Duration,
-    /// The term of the leader that ended it.
-    pub ended_by: Term,
-}
-
-impl Outage {
-    fn ms_before(&self, term: Term) -> u64 {
-        if self.ended_by == term { self.length.as_millis() as u64 } else { 0 }
-    }
-}
-
 /// What this master says about itself and its leader, to a caller of this role.
 pub(crate) fn describe(shared: &Shared, caller: Role) -> pb::LeaderReply {
     pb::LeaderReply {
@@ -58,7 +43,7 @@ pub(crate) fn describe(shared: &Shared, caller: Role) -> pb::LeaderReply {
         version: VERSION.to_owned(),
         host: seam::host_name(),
         clock_ms: seam::wall_ns() / 1_000_000,
-        leaderless_ms: shared.outage.lock().ms_before(shared.raft.term()),
+        leaderless_ms: shared.monitor.unrecorded_outage().as_millis() as u64,
         encryption: shared.encryption.into(),
         disk_full: shared.raft.own_space_is_low(),
         ..shared.raft.leader_reply()

@@ -10,18 +10,20 @@ mod copy_checks;
 mod disk_checks;
 mod master_checks;
 mod mount_checks;
+mod outages;
 pub(super) mod status;
 
 use super::access;
 use super::failure::Failure;
 use crate::Shared;
-use crate::node::survey::Outage;
+use mooseng_core::guard;
 use mooseng_core::ids::{NodeId, ServerId, Term};
 use mooseng_core::pb::{self, EventKind, EventRow, Problem, Severity, clip};
 use mooseng_core::posix::Feature;
 use mooseng_core::seam::{self, Mono, Mutex};
 use mooseng_namespace::tables::{Counters, Events, Masters, Samples, Servers};
 use mooseng_tables::{Read, TableError, View};
+use outages::Outages;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,12 +47,18 @@ pub(crate) struct Monitor {
     latest: Mutex<Option<Arc<pb::StatusReply>>>,
     /// What has happened since, and is to be committed.
     happened: Mutex<Vec<EventRow>>,
+    outages: Mutex<Outages>,
 }
 
 impl Monitor {
     /// The status of the last check; `None` while another master leads.
     pub(crate) fn latest(&self) -> Option<Arc<pb::StatusReply>> {
         self.latest.lock().clone()
+    }
+
+    /// For how long this master has known no leader, if that has ended and no event records it yet.
+    pub(crate) fn unrecorded_outage(&self) -> Duration {
+        self.outages.lock().unrecorded_length()
     }
 
     /// Records something that has no end, such as an administrator's command.
@@ -134,11 +142,9 @@ struct Watcher {
     open: Open,
     /// When the last sample was taken in that term, and the load until then.
     sampled: Option<(Mono, pb::Load)>,
-    /// Since when this master has known no leader.
-    leaderless: Option<Mono>,
-    /// Number of checks in that time.
+    /// Number of checks in a row at which this master has known no leader.
     unheard: u64,
-    /// Whether an event of this term tells of the time without a leader.
+    /// Whether an event of this term tells of the last time without a leader.
     told_outage: bool,
     /// Whether the log tells that this master is no member any more.
     told_removal: bool,
@@ -165,6 +171,10 @@ impl Watcher {
     async fn check(&mut self, shared: &Shared) -> Result<(), Failure> {
         let monitor = &shared.monitor;
         let patience = shared.limits.server_suspect;
+        let forgotten =
+            monitor.outages.lock().forget_recorded(shared.raft.term(), &shared.raft.view());
+        forgotten.map_err(shared.stops())?;
+
         if shared.raft.is_unheard_for(patience) {
             let status = status::own(shared, "no leader is known").await;
             if let Err(failure) = &status {
@@ -174,7 +184,8 @@ impl Watcher {
                 }
             }
             let status = Arc::new(status?);
-            self.leaderless.get_or_insert(seam::now() - patience);
+            let begun = monitor.outages.lock().begin(seam::now() - patience, &shared.raft.view());
+            begun.map_err(shared.stops())?;
             self.unheard += 1;
             if self.unheard == UNHEARD_CHECKS {
                 status.problems.first().inspect(|problem| log(EventKind::Began, problem));
@@ -182,12 +193,13 @@ impl Watcher {
             *monitor.latest.lock() = Some(status);
             return Ok(());
         }
-        if let Some(since) = self.leaderless.take_if(|_| shared.raft.leader().is_some()) {
+        if shared.raft.leader().is_some() && monitor.outages.lock().end(shared.raft.term()) {
             tracing::info!("the masters have a leader again");
             self.unheard = 0;
-            let length = seam::now().since(since);
-            let ended_by = shared.raft.term();
-            *shared.outage.lock() = Outage { length, ended_by };
+            // A leader keeps its term if the other masters were down.
+            if guard!(SECOND_OUTAGE_IN_TERM_UNTOLD, true) {
+                self.told_outage = false;
+            }
         }
         if !shared.raft.is_leader_ready() {
             *monitor.latest.lock() = None;
@@ -201,7 +213,7 @@ impl Watcher {
         self.commit(shared, &status).await
     }
 
-    /// Records, once in a term, that a master was without a leader before.
+    /// Records that a master was without a leader, once for each term and each outage of this master.
     fn tell_outage(&mut self, shared: &Shared, status: &pb::StatusReply) {
         let longest = status.masters.iter().max_by_key(|master| master.leaderless_ms);
         if let Some(master) = longest.filter(|master| master.leaderless_ms > 0 && !self.told_outage)
@@ -211,7 +223,7 @@ impl Watcher {
             let text = format!(
                 "the cluster has a leader again; master m{node} had no leader for about {time}"
             );
-            shared.monitor.happened("no_leader", Severity::Critical, &text);
+            shared.monitor.happened(outages::CHECK, Severity::Critical, &text);
             self.told_outage = true;
         }
     }
@@ -236,7 +248,7 @@ impl Watcher {
                     "the cluster has a leader again; no leader recorded statistics for about {}",
                     checks::span(gap_ms)
                 );
-                shared.monitor.happened("no_leader", Severity::Critical, &text);
+                shared.monitor.happened(outages::CHECK, Severity::Critical, &text);
             }
             shared.monitor.happened(
                 "new_leader",

@@ -7,6 +7,7 @@ mod lost_heartbeats;
 mod lost_reports;
 mod mutants;
 pub(super) mod open_chunk_repaired;
+mod outage_events;
 mod rack_outage;
 mod remove_lost_server;
 mod repair_target_replaced;
@@ -30,6 +31,7 @@ pub static SUBJECT: Subject = Subject {
         replaced_disk_returns::SCENARIO,
         server_dies_during_purge::SCENARIO,
         honest_status::SCENARIO,
+        outage_events::SCENARIO,
         last_copy::SCENARIO,
     ],
     planted: mutants::ALL,

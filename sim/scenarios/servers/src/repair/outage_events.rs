@@ -1,0 +1,95 @@
+//! The masters lose their quorum twice under one leader. Then they lose it together with the leader,
+//! and the next leader hands over before its first check.
+//!
+//! Checked (O21): an event records each outage, and the events stop. Not checked: their texts.
+
+use mooseng_namespace::tables::Events;
+use mooseng_sim_support::calm_day::{CalmDay, Day};
+use mooseng_sim_support::strikes::masters_know_rules;
+use mooseng_sim_world::failure::{Oracle, violation};
+use mooseng_sim_world::scenario::Scenario;
+use mooseng_sim_world::stats;
+use mooseng_sim_world::world::Options;
+use mooseng_tables::Read;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const RECORDED: &str = "O21 outages recorded";
+/// All masters that run notice an outage of this length.
+const OUTAGE: Duration = Duration::from_secs(10);
+/// An event is committed within this time after an outage.
+const RECORDED_WITHIN: Duration = Duration::from_secs(20);
+const LOOKS_EVERY: Duration = Duration::from_millis(10);
+
+pub const SCENARIO: Scenario = Scenario {
+    name: "outage_events",
+    about: "an event records each time without a leader, also if the next leader does not last",
+    seeds: 4,
+    limit: Duration::from_secs(600),
+    must_count: &[RECORDED],
+    run: |seed| Box::pin(run(seed)),
+};
+
+async fn run(seed: u64) {
+    let calm = CalmDay::new(seed).masters(3).production_limits().clocks_off_ms(0);
+    let options = calm.latency_us(200, 500).options();
+    let day = CalmDay::of(Options { monitored: true, ..options }).begin().await;
+    masters_know_rules(&day).await;
+    sleep(RECORDED_WITHIN).await;
+
+    for _ in 0..2 {
+        let before = outage_events(&day);
+        suffer_outage(&day, &day.followers()).await;
+        check_recorded(&day, before).await;
+    }
+
+    // The masters' checks have no common rhythm, so a leader may record the outage before it hands over.
+    for _ in 0..4 {
+        let before = outage_events(&day);
+        let absent = [day.leader().await, day.followers().swap_remove(0)];
+        suffer_outage(&day, &absent).await;
+        replace_next_leader(&day).await;
+        check_recorded(&day, before).await;
+    }
+
+    let recorded = outage_events(&day);
+    day.hand_over(&day.followers()[0]).await;
+    sleep(RECORDED_WITHIN).await;
+    if outage_events(&day) != recorded {
+        violation(Oracle::Monitoring, "a later leader records an old outage again");
+    }
+}
+
+async fn suffer_outage(day: &Day, absent: &[String]) {
+    absent.iter().for_each(|name| day.world.kill(name));
+    sleep(OUTAGE).await;
+    day.restart(absent).await;
+}
+
+/// Hands the leadership on for some seconds, so that no master leads at two checks in a row.
+async fn replace_next_leader(day: &Day) {
+    for _ in 0..500 {
+        sleep(LOOKS_EVERY).await;
+        let Some(name) = day.cluster.leader_name(&day.world) else { continue };
+        let successor = day.followers().iter().find_map(|it| day.cluster.get(it));
+        if let Some((leader, successor)) = day.cluster.get(&name).zip(successor) {
+            let node = successor.node();
+            day.world.run_on(&name, async move { leader.hand_over(node).await }).await;
+        }
+    }
+}
+
+/// The number of events about outages in the leader's tables.
+fn outage_events(day: &Day) -> usize {
+    let view = day.cluster.leader_view(&day.world).expect("a calm cluster has a leader");
+    let problems = view.range::<Events>(&0, None).flatten().filter_map(|(_, event)| event.problem);
+    problems.filter(|problem| problem.check == "no_leader").count()
+}
+
+async fn check_recorded(day: &Day, before: usize) {
+    sleep(RECORDED_WITHIN).await;
+    if outage_events(day) == before {
+        violation(Oracle::Monitoring, "no event records the time without a leader");
+    }
+    stats::count(RECORDED);
+}
