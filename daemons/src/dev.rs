@@ -464,6 +464,7 @@ async fn mount_cluster(
         allow_other: None,
         options: Vec::new(),
         threads: 0,
+        outlives_crashes: false,
     };
     let mounted = mooseng_fuse::mount(client.clone(), &mount, tokio::runtime::Handle::current());
     Ok((mounted.map_err(Fail::new)?, client))

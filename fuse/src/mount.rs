@@ -39,6 +39,8 @@ pub struct MountConfig {
     pub options: Vec<String>,
     /// Number of threads that read and answer the kernel's requests; 0 means one per processor.
     pub threads: usize,
+    /// Whether another process will serve the mount if this one crashes.
+    pub outlives_crashes: bool,
 }
 
 /// Why mounting failed, as one line for the user.
@@ -261,13 +263,18 @@ pub(crate) fn shared(
     if options.exact {
         client.set_exact();
     }
+
+    let frontend = Frontend::new(client.clone(), config.ttl, notifier.clone());
+    if config.outlives_crashes {
+        frontend.prepare_for_crashes();
+    }
     Ok(Arc::new(Shared {
         short_reads,
         gate: crate::gate::Gate::new(threads(config)),
         root: crate::convert::Root(client.root()),
         last_root: crate::service_manager::LastRoot::new(client.known_attr(client.root())),
         about: about(&client, config, dir),
-        frontend: Frontend::new(client.clone(), config.ttl, notifier.clone()),
+        frontend,
         locks,
         allow_idmap: options.allow_idmap,
         client,

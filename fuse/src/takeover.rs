@@ -8,6 +8,7 @@ use crate::options::Options;
 use crate::shared::Shared;
 use fuser::Session;
 use mooseng_client::Client;
+use mooseng_client::kernel::CachedNames;
 use mooseng_core::pb::{Greeting, Handover};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -25,10 +26,9 @@ fn words(all: &[u32]) -> Vec<u8> {
 }
 
 /// Sends a notification without a body, which an older kernel refuses.
-fn notify(device: impl AsFd, code: u32) {
-    if let Err(error) = rustix::io::write(device, &words(&[16, code, 0, 0])) {
-        tracing::debug!(code, %error, "the kernel lacks a notification");
-    }
+fn notify(device: impl AsFd, code: u32) -> rustix::io::Result<()> {
+    let sent = rustix::io::write(device, &words(&[16, code, 0, 0])).map(drop);
+    sent.inspect_err(|error| tracing::debug!(code, %error, "the kernel lacks a notification"))
 }
 
 impl Mounted {
@@ -56,12 +56,9 @@ impl Mounted {
             .ok_or("the mount was detached, or is hidden by another mount")?;
         let all = shared.frontend.hand_over(nonce, &Pausing(shared.clone(), root.into())).await?;
         self.is_own = false;
-        shared
-            .kernel
-            .link
-            .get()
-            .into_iter()
-            .for_each(|link| notify(&link.device, FUSE_NOTIFY_RESEND));
+        if let Some(link) = shared.kernel.link.get() {
+            _ = notify(&link.device, FUSE_NOTIFY_RESEND);
+        }
         Ok(all)
     }
 }
@@ -158,11 +155,14 @@ impl Successor {
 
     /// Serves a mount of which so many processes have crashed.
     pub fn follow_crashes(self, crashes: u32) -> io::Result<Mounted> {
-        notify(&self.session, FUSE_NOTIFY_INC_EPOCH);
+        let names = match notify(&self.session, FUSE_NOTIFY_INC_EPOCH) {
+            Ok(()) => CachedNames::Expired,
+            Err(_) => CachedNames::Kept,
+        };
         let _ = self.session.notifier().inval_inode(fuser::INodeNo::ROOT, -1, 0);
         Mounted::new(&self.shared, self.place, false).serve(self.session, |shared| {
             shared.follow_flags();
-            shared.frontend.follow_crashes(crashes);
+            shared.frontend.follow_crashes(crashes, names);
             Ok(())
         })
     }

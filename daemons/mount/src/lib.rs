@@ -402,6 +402,8 @@ impl Process<'_> {
             allow_other: None,
             options: plan.options.clone(),
             threads: plan.flags.threads,
+            // Only the CSI driver asks for this file, and it restarts a mount that has crashed.
+            outlives_crashes: plan.views.is_some(),
         };
         let remember = || tokio::spawn(predecessors::remember(client.clone()));
         let remembering = (!inherits).then(remember);

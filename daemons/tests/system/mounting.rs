@@ -120,6 +120,7 @@ fn the_next_mount_stays_when_the_old_one_is_given_up(cluster: &Cluster) {
         allow_other: None,
         options: vec![],
         threads: 1,
+        outlives_crashes: false,
     };
     let mut old = runtime.block_on(async {
         let limits = mooseng_core::limits::Limits::production().into();

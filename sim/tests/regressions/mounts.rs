@@ -53,8 +53,14 @@ pub const ALL: &[Regression] = regressions! {
         Bug("MANY_LINKS_HIDE_SOURCE");
     a_successor_knows_the_source_of_a_rename in rename_after_new_process:
         Bug("SUCCESSOR_FORGETS_SOURCE");
-    a_rename_reaches_the_masters_after_a_takeover_without_names in rename_after_new_process:
+    a_rename_reaches_the_masters_after_a_takeover_without_names in rename_after_old_version:
         Bug("UNKNOWN_NAME_IS_SOURCE");
+    an_unseen_rename_reaches_the_masters_after_a_takeover_without_names in rename_after_old_version:
+        Bug("UNSEEN_RENAME_FINDS_SOURCE");
+    a_rename_of_a_name_kept_through_a_crash_reaches_the_masters in names_kept_through_crash:
+        Bug("KEPT_NAME_IS_SOURCE");
+    nothing_stays_stale_after_a_crash in names_kept_through_crash:
+        Bug("PROMISE_OUTLIVES_CRASH");
     a_rename_from_before_a_crash_reaches_the_masters in rename_after_new_process:
         Bug("CRASH_HIDES_SOURCE");
     the_record_of_a_promised_source_is_not_pruned in rename_after_pruning:

@@ -81,6 +81,9 @@ impl Frontend {
         self.revoker.unapplied.sees(caller.thread, kind);
         if kind == Kind::Lookup {
             self.check_for_earlier_rename(ino);
+            if let Some(unknown) = self.unknown_names.get() {
+                unknown.note_lookup(ino);
+            }
         }
         let attempt = match caller.thread {
             0 => self.callers.unnumbered.attempt(kind, ino),

@@ -46,7 +46,6 @@ impl Frontend {
     pub fn lookup_cached(&self, call: Call, name: &[u8]) -> Option<Result<Cacheable, Errno>> {
         let must_wait = call.attempt == Attempt::Second
             || self.drops_old_name()
-            || self.unknown_names.may_be_held_by(call.caller.thread)
             || self.earlier_renames.reads_queue_until().is_some()
             || self.earlier_renames.end_in(call.ino).is_some();
         if export::is_dots(name) || must_wait || self.is_squashed(call) {
@@ -57,6 +56,7 @@ impl Frontend {
             self.files.is_too_early(attr)
                 || self.old_name(call.ino, attr).is_some()
                 || !self.former_names((call.ino, name), attr).is_empty()
+                || self.may_hold_unknown_name(call.ino, InodeId(attr.inode))
         };
         if found.as_ref().is_ok_and(must_wait) {
             return None;
@@ -67,7 +67,6 @@ impl Frontend {
     /// Finds a name in a directory.
     pub async fn lookup(&self, call: Call, name: &[u8]) -> Result<Cacheable, Errno> {
         let call = self.callers.for_lookup(call, name);
-        let may_hold_unknown = self.unknown_names.may_be_held_by(call.caller.thread);
         self.await_queue().await;
         let _doubt = self.revoker.keep_doubt(call.ino);
         self.await_old_names().await;
@@ -88,14 +87,10 @@ impl Frontend {
             self.client.lookup(parent, name).await
         };
         if let Some(attr) = found.as_ref().ok().filter(|_| !export::is_dots(name)) {
-            if may_hold_unknown
-                && let Some(stand_in) = Box::pin(self.stand_in_for_target(call, name, attr)).await
-            {
-                return self.settle(call, Ok(stand_in));
-            }
-
             let former = self.former_names((parent, name), attr);
-            let may_be_held = !former.is_empty() || self.earlier_renames.end_in(parent).is_some();
+            let may_be_held = !former.is_empty()
+                || self.earlier_renames.end_in(parent).is_some()
+                || self.may_hold_unknown_name(parent, InodeId(attr.inode));
             if may_be_held
                 && let Some(stand_in) = Box::pin(self.stand_in_for(call, name, attr, former)).await
             {

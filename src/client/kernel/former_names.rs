@@ -16,7 +16,7 @@ use super::promises::Name;
 use super::view::CachedName;
 use super::{Cacheable, Call, Frontend};
 use futures_util::FutureExt;
-use futures_util::future::{OptionFuture, join, join_all};
+use futures_util::future::{OptionFuture, join_all, join3};
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, FileKind};
 use mooseng_core::seam::now;
@@ -31,6 +31,8 @@ const FIRST_STAND_IN: u64 = 1 << 62;
 const RENAME_TTL: Duration = Duration::from_secs(60);
 /// A first attempt waits so long for an expiry. It often holds the lock itself, and can be repeated.
 const FIRST_WAIT: Duration = Duration::from_millis(10);
+/// It waits longer if the former name is unknown, because its repetition must wait until that has run out.
+const UNKNOWN_NAME_WAIT: Duration = Duration::from_millis(80);
 /// The wait of a second attempt.
 const LAST_WAIT: Duration = Duration::from_millis(500);
 /// Longest time for which the expiry of an inode's surplus names goes on. The next one takes the rest.
@@ -84,31 +86,35 @@ impl Frontend {
             former.clear();
         }
         let earlier_rename = self.earlier_renames.end_in(call.ino);
-        if former.is_empty() && earlier_rename.is_none() {
+        let has_unknown_name = self.may_hold_unknown_name(call.ino, InodeId(attr.inode));
+        if former.is_empty() && earlier_rename.is_none() && !has_unknown_name {
             return None;
         }
 
         tracing::trace!(attr.inode, ?former, "inode has former names");
         let expired = self.expire_names(attr, former, is_target);
-        let expired = join(expired, OptionFuture::from(earlier_rename));
+        let is_no_rename = has_unknown_name.then(|| self.rule_out_rename(call.ino));
+        let is_safe =
+            join3(expired, OptionFuture::from(earlier_rename), OptionFuture::from(is_no_rename));
         match is_target {
             Some(false) => return None,
             Some(true) => {}
             None => {
-                let is_last = self.callers.fails_by_stand_in(call, attr.kind());
-                timeout(if is_last { LAST_WAIT } else { FIRST_WAIT }, expired).await.err()?;
+                let wait = if self.callers.fails_by_stand_in(call, attr.kind()) {
+                    LAST_WAIT
+                } else if has_unknown_name {
+                    UNKNOWN_NAME_WAIT
+                } else {
+                    FIRST_WAIT
+                };
+                timeout(wait, is_safe).await.err()?;
             }
         }
         Some(self.new_stand_in((call.ino, name), attr, is_target.is_some()))
     }
 
     /// The answer that gives a name to a new stand-in for this inode.
-    pub(super) fn new_stand_in(
-        &self,
-        name: (InodeId, &[u8]),
-        attr: &Attr,
-        is_for_rename: bool,
-    ) -> Cacheable {
+    fn new_stand_in(&self, name: (InodeId, &[u8]), attr: &Attr, is_for_rename: bool) -> Cacheable {
         mark!("lookup answered with a stand-in");
         let inode = FIRST_STAND_IN + self.stand_ins.count.fetch_add(1, Relaxed);
         let attr = Attr { inode, has_acl: None, ..*attr };

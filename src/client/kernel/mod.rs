@@ -37,6 +37,7 @@ mod writes;
 pub use crate::masters::caller::Caller;
 pub use crate::masters::meter::NO_USER;
 pub use crate::{LockFound, LockRequest};
+pub use after_crash::CachedNames;
 pub use calls::Call;
 pub use entries::Cacheable;
 pub use file::Route;
@@ -61,8 +62,8 @@ use mooseng_core::seam::BoxFuture;
 use revoking::Revoker;
 use std::ops::Range;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use view::{KernelView, Pruning};
 
@@ -134,7 +135,10 @@ pub struct Frontend {
     old_names: tokio::sync::watch::Sender<()>,
     stand_ins: former_names::StandIns,
     earlier_renames: after_crash::EarlierRenames,
-    unknown_names: unknown_names::UnknownNames,
+    /// Set only by a takeover without names.
+    unknown_names: OnceLock<Arc<unknown_names::UnknownNames>>,
+    /// Another process will serve the mount if this one crashes.
+    outlives_crashes: AtomicBool,
     directories: Directories,
     parts: parts::Parts,
     warned: hazards::Warned,
@@ -167,7 +171,8 @@ impl Frontend {
             old_names: Default::default(),
             stand_ins: Default::default(),
             earlier_renames: Default::default(),
-            unknown_names: Default::default(),
+            unknown_names: OnceLock::new(),
+            outlives_crashes: AtomicBool::new(false),
             directories: Directories::default(),
             parts: parts::Parts::default(),
             warned: hazards::Warned::default(),
@@ -195,6 +200,12 @@ impl Frontend {
     /// from 6.2 on.
     pub fn allow_expiry(&self) {
         self.revoker.can_expire.store(true, Ordering::Relaxed);
+    }
+
+    /// Lets the kernel cache names and attributes only briefly, because it keeps them through a crash, and
+    /// the next process cannot take them back (invariant J3). Must be called before the first request.
+    pub fn prepare_for_crashes(&self) {
+        self.outlives_crashes.store(true, Ordering::Relaxed);
     }
 
     /// The kernel returns `lookups` of the answers that have named an inode. It may keep the inode

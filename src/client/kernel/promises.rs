@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// How long the kernel may cache what the mount shares. The kernel does so even while the mount's
 /// process is stopped.
-pub(super) const SHARED_TTL: Duration = Duration::from_secs(300);
+const SHARED_TTL: Duration = Duration::from_secs(300);
 /// For this long after a notice of an inode, its names get no time to live, so that the next
 /// notices need no lock of a directory.
 const BUSY_FOR: Duration = Duration::from_secs(2);
@@ -169,7 +169,8 @@ impl Frontend {
             let may_move = !attr.has_hard_links() && !ino.is_past();
             may_move && !self.view.former_names(attr, name).is_empty()
         };
-        if name.is_some_and(has_moved) || self.revoker.is_behind_in(attr) {
+        let may_have_moved = dir.is_some_and(|dir| self.may_hold_unknown_name(dir, ino));
+        if name.is_some_and(has_moved) || may_have_moved || self.revoker.is_behind_in(attr) {
             return Duration::ZERO;
         }
         if self.has_two_numbers([Some(ino), dir]) {
@@ -184,6 +185,8 @@ impl Frontend {
         };
         let lasts = dir
             .is_none_or(|dir| self.revoker.can_expire.load(Ordering::Relaxed) && !is_closed(dir));
+        let lasts =
+            lasts && !guard!(PROMISE_OUTLIVES_CRASH, self.outlives_crashes.load(Ordering::Relaxed));
         // A notice first invalidates the client's cache and then takes this lock, so it cannot miss
         // the promise.
         let mut promises = self.revoker.promises.lock();

@@ -74,6 +74,12 @@ impl Frontend {
 
         mark!("second attempt prepared");
         let prepared = async {
+            if let Some(unknown) = self.unknown_names.get()
+                && guard!(SECOND_ATTEMPT_MEETS_UNKNOWN_NAME, true)
+            {
+                unknown.await_end_within(EXPIRED_WITHIN).await;
+            }
+
             let paths = self.view.names_of(call.ino).into_iter().map(|name| {
                 let path = self.path_to(Component { name, ino: call.ino });
                 self.follow_path(call, path)

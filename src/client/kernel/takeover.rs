@@ -5,13 +5,14 @@
 //! under way. One of these may need a request that the pause holds back, so a pause that does not
 //! end soon is given up and tried again.
 
-use super::Frontend;
 use super::files::TRIED_EVERY;
+use super::{CachedNames, Frontend};
 use crate::cache::shares::{Revoke, Revoked};
 use mooseng_core::backoff::Backoff;
 use mooseng_core::ids::InodeId;
-use mooseng_core::pb::{self, Handover};
+use mooseng_core::pb::{self, Attr, Handover, KernelRecord};
 use mooseng_core::{guard, mark, seam};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -89,6 +90,12 @@ impl Frontend {
         let _lift = self.client.masters.throttle.lift();
         self.client.session.leases.is_leaving.store(true, SeqCst);
         let pauses = async {
+            if let Some(unknown) = self.unknown_names.get()
+                && guard!(SECOND_TAKEOVER_LOSES_UNKNOWN_NAMES, true)
+            {
+                unknown.await_end().await;
+            }
+
             let mut longest = PAUSES[0];
             while self.client.session.nonce() == nonce {
                 self.shed().await;
@@ -186,6 +193,7 @@ impl Frontend {
             next_dir,
             losses: self.client.cache.losses.unreported(),
             records: self.view.hand_over(&self.pruning(), |ino| self.files.present(ino)),
+            has_names: true,
             real_dirs: self
                 .claims
                 .real
@@ -209,9 +217,8 @@ impl Frontend {
     pub fn take_in(&self, from: &Handover) {
         let names_last = self.client.limits.name_use_max();
         from.records.iter().for_each(|record| self.view.take_over(record, names_last));
-        // Version 0.5.0 passes no names on.
-        if from.records.iter().all(|record| record.names.is_empty()) {
-            self.unknown_names.last_for(names_last);
+        if !from.has_names {
+            self.take_in_without_names(&from.records, names_last);
         }
         for dir in &from.dirs {
             self.directories.go_on_at(dir.handle);
@@ -232,16 +239,29 @@ impl Frontend {
         self.client.take_over(from);
     }
 
+    /// Version 0.5.0 passes on the name of each directory, but none of a file.
+    fn take_in_without_names(&self, records: &[KernelRecord], names_last: Duration) {
+        let mut files = BTreeSet::new();
+        for record in records {
+            if record.parent == 0 {
+                files.insert(InodeId(record.inode));
+            } else if guard!(SUCCESSOR_FORGETS_DIRECTORY_NAME, true) {
+                let attr = Attr { inode: record.inode, ..Attr::default() };
+                self.view.times(&attr, (InodeId(record.parent), &record.name), names_last);
+            }
+        }
+
+        files.remove(&self.client.root());
+        self.expect_unknown_names(files, names_last);
+    }
+
     /// Goes on with a mount of which so many processes have crashed. Their open files get EIO
     /// (invariant J3).
-    pub fn follow_crashes(&self, crashes: u32) {
+    pub fn follow_crashes(&self, crashes: u32, names: CachedNames) {
         let client = &self.client;
         if crashes > 0 {
             client.cache.syncs.add_unknown();
-            self.earlier_renames.expect();
-            // A kernel before Linux 6.16 keeps the names that the crashed process has promised.
-            let names_last = super::promises::SHARED_TTL + client.limits.name_use_max();
-            self.unknown_names.last_for(names_last);
+            self.earlier_renames.expect(names, client.limits.name_use_max());
         }
         let last = u64::from(crashes).wrapping_mul(HANDLES_MAX);
         let lost = Handover { last_file: last, last_lost_file: last, ..Handover::default() };

@@ -1,59 +1,119 @@
 //! Names that the kernel has got from a predecessor which has not passed them on (invariant S13).
 //!
-//! Any inode may have such a name, so each target of a rename gets a stand-in until these names have run
-//! out. That needs the caller's system call: a stand-in for every lookup would fail all other calls.
+//! Version 0.5.0 says only which files the kernel has got lately. Until their names have run out, any of
+//! these files may be the source of a rename. Such a rename keeps its target's directory locked. So a
+//! lookup may find the file if the mount gets that lock meanwhile, and otherwise finds a stand-in.
 
-use super::{Cacheable, Call, Frontend};
-use mooseng_core::guard;
-use mooseng_core::pb::Attr;
-use mooseng_core::seam::{Mono, Mutex, now};
+use super::Frontend;
+use super::revoking::Revoker;
+use futures_util::{StreamExt, stream};
+use mooseng_core::ids::InodeId;
+use mooseng_core::seam::{Mono, now};
+use mooseng_core::{guard, shrunk};
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
-/// The time in which the kernel may use names that this process does not know.
-#[derive(Default)]
+/// Most directories whose locks are awaited at the same time. Each needs a thread.
+const LOCKS_AT_ONCE: usize = 4;
+
+/// The files whose names the kernel may use although this process does not know them.
 pub(super) struct UnknownNames {
-    until: OnceLock<Mono>,
-    /// Threads whose last lookup has found a stand-in. The kernel may repeat it after that time.
-    renaming: Mutex<BTreeSet<u32>>,
+    /// When the names have run out.
+    until: Mono,
+    doubts: watch::Sender<Doubts>,
+    revoker: Arc<Revoker>,
+}
+
+/// Both sets are empty once no rename can hold an unknown name.
+struct Doubts {
+    files: BTreeSet<InodeId>,
+    /// The directories that have had a lookup before the names ran out. Each stays until the mount has
+    /// had its lock after that time, because the kernel may look the target of a rename up again.
+    dirs: BTreeSet<InodeId>,
 }
 
 impl UnknownNames {
-    /// Must be called before the first request if there may be such names.
-    pub fn last_for(&self, longest: Duration) {
-        if guard!(UNKNOWN_NAME_IS_SOURCE, true) {
-            self.until.get_or_init(|| now() + longest);
+    /// Must be called when a lookup in this directory arrives.
+    pub fn note_lookup(&self, dir: InodeId) {
+        // No waiter cares about a new directory.
+        self.doubts.send_if_modified(|doubts| {
+            if now() < self.until {
+                doubts.dirs.insert(dir);
+            }
+            false
+        });
+    }
+
+    /// Whether a rename into this directory may have this inode as its source.
+    fn may_hold(&self, dir: InodeId, ino: InodeId) -> bool {
+        let doubts = self.doubts.borrow();
+        let is_pending = guard!(UNKNOWN_NAME_ENDS_ON_TIME, doubts.dirs.contains(&dir));
+        doubts.files.contains(&ino) && (now() < self.until || is_pending)
+    }
+
+    /// Returns when the mount has had the lock of a directory, so no request that is still under way holds it.
+    async fn pass_lock(&self, dir: InodeId) {
+        let have_run_out = self.until <= now();
+        self.revoker.await_lock(dir).await;
+        if have_run_out {
+            self.doubts.send_if_modified(|doubts| doubts.dirs.remove(&dir));
         }
     }
 
-    /// Whether this thread may be in a rename whose source is such a name.
-    pub fn may_be_held_by(&self, thread: u32) -> bool {
-        let Some(until) = self.until.get().filter(|_| thread != 0) else { return false };
-        now() < *until || self.renaming.lock().contains(&thread)
+    /// Ends all doubts as soon as that is possible.
+    async fn resolve(&self) {
+        sleep(now().until(self.until)).await;
+        let dirs = self.doubts.borrow().dirs.clone();
+        stream::iter(dirs)
+            .for_each_concurrent(shrunk!(LOCKS_AT_ONCE), |dir| self.pass_lock(dir))
+            .await;
+        self.doubts.send_modify(|doubts| doubts.files.clear());
     }
 
-    /// Records the answer to a lookup of such a thread.
-    fn answers(&self, thread: u32, is_stand_in: bool) {
-        let mut renaming = self.renaming.lock();
-        if is_stand_in {
-            renaming.insert(thread);
-        } else {
-            renaming.remove(&thread);
-        }
+    /// Returns when no rename can hold an unknown name.
+    pub async fn await_end(&self) {
+        _ = self.doubts.subscribe().wait_for(|doubts| doubts.files.is_empty()).await;
+    }
+
+    /// The same, but waits at most `lock_wait` after the names have run out.
+    pub async fn await_end_within(&self, lock_wait: Duration) {
+        _ = timeout(now().until(self.until) + lock_wait, self.await_end()).await;
     }
 }
 
 impl Frontend {
-    /// A stand-in for this inode, if the lookup is seen to be for the target of a rename.
-    pub(super) async fn stand_in_for_target(
-        &self,
-        call: Call,
-        name: &[u8],
-        attr: &Attr,
-    ) -> Option<Cacheable> {
-        let is_target = self.cache.is_rename_target(call.caller.thread, name).await == Some(true);
-        self.unknown_names.answers(call.caller.thread, is_target);
-        is_target.then(|| self.new_stand_in((call.ino, name), attr, true))
+    /// Records that the kernel may use unknown names of these files for this long. Must be called before
+    /// the first request.
+    pub(super) fn expect_unknown_names(&self, files: BTreeSet<InodeId>, names_last: Duration) {
+        if !guard!(UNKNOWN_NAME_IS_SOURCE, !files.is_empty()) {
+            return;
+        }
+
+        let unknown = self.unknown_names.get_or_init(|| {
+            Arc::new(UnknownNames {
+                until: now() + names_last,
+                doubts: watch::Sender::new(Doubts { files, dirs: BTreeSet::new() }),
+                revoker: self.revoker.clone(),
+            })
+        });
+        let unknown = unknown.clone();
+        self.client.runtime.spawn(async move { unknown.resolve().await });
+    }
+
+    /// Whether a rename into this directory may hold an unknown name of this inode.
+    pub(super) fn may_hold_unknown_name(&self, dir: InodeId, ino: InodeId) -> bool {
+        self.unknown_names.get().is_some_and(|unknown| unknown.may_hold(dir, ino))
+    }
+
+    /// Returns when it is certain that a waiting lookup in this directory is not part of a rename.
+    pub(super) async fn rule_out_rename(&self, dir: InodeId) {
+        let Some(unknown) = self.unknown_names.get().cloned() else { return };
+        if guard!(UNSEEN_RENAME_FINDS_SOURCE, true) {
+            // The lookup may stop waiting, and the lock then still ends the doubt about its directory.
+            _ = self.client.runtime.spawn(async move { unknown.pass_lock(dir).await }).await;
+        }
     }
 }

@@ -4,7 +4,7 @@
 use super::Kernel;
 use super::cache::Cache;
 use crate::{stats, trace};
-use mooseng_client::kernel::{Call, Caller, Frontend, Request, Requests};
+use mooseng_client::kernel::{CachedNames, Call, Caller, Frontend, Request, Requests};
 use mooseng_client::{Client, Stats};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
@@ -152,17 +152,23 @@ impl Kernel {
         request(&self.frontend());
     }
 
+    /// Tells the mount's present process that [`Kernel::survive_crash`] may follow.
+    pub fn prepare_for_crashes(&self) {
+        self.frontend().prepare_for_crashes();
+    }
+
     /// The mount's process crashes while it has no request, and the next ones wait in the queue. Returns
-    /// when a process with the `next` client serves the mount.
-    pub async fn survive_crash(&self, next: impl Future<Output = Arc<Client>>) {
+    /// when a process with the `next` client serves the mount. The kernel's version decides about `names`.
+    pub async fn survive_crash(&self, names: CachedNames, next: impl Future<Output = Arc<Client>>) {
         self.set_paused(true);
         let client = next.await;
         let new = frontend(&client, self.connection.ttl, &self.cache, self.is_old);
-        if !self.is_old {
+        new.prepare_for_crashes();
+        if names == CachedNames::Expired {
             self.cache.expire_all_names();
         }
 
-        new.follow_crashes(1);
+        new.follow_crashes(1, names);
         *self.connection.process.lock() = (client, new);
         self.set_paused(false);
     }
@@ -181,6 +187,7 @@ impl Kernel {
         let mut all = self.frontend().hand_over(to.session_nonce(), self).await?;
         if self.hands_no_names.load(std::sync::atomic::Ordering::Relaxed) {
             all.records.iter_mut().for_each(|record| record.names.clear());
+            all.has_names = false;
         }
         self.dawdle().await;
         if let Some(way_back) = way_back {

@@ -5799,6 +5799,9 @@ pub struct Handover {
     pub first_view: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "23")]
     pub rescues: ::core::option::Option<HandedRescues>,
+    /// `records` have their `names`, which version 0.5.0 does not pass on
+    #[prost(bool, tag = "24")]
+    pub has_names: bool,
 }
 /// The unsaved files that `health` warns of.
 #[allow(clippy::all)]
@@ -6561,7 +6564,7 @@ pub struct LeaderReply {
     /// its disk is nearly full
     #[prost(bool, tag = "11")]
     pub disk_full: bool,
-    /// for how long it knew no leader before this term's; 0 if that was short
+    /// for how long it knew no leader; 0 if that was short, or an event records it
     #[prost(uint64, tag = "12")]
     pub leaderless_ms: u64,
     /// the name of its machine
@@ -7567,7 +7570,7 @@ pub struct MasterStatus {
     pub clock_ahead_ms: ::core::option::Option<i64>,
     #[prost(bool, tag = "12")]
     pub disk_full: bool,
-    /// for how long it knew no leader before this term's; 0 if that was short
+    /// for how long it knew no leader; 0 if that was short, or an event records it
     #[prost(uint64, tag = "13")]
     pub leaderless_ms: u64,
     /// empty if it is not known

@@ -8,6 +8,7 @@ mod cut_then_removed;
 mod descriptors;
 mod exact_caches;
 mod holder_cut_off;
+mod inherited_names;
 mod leases;
 mod linked_after_unlink;
 mod listed_while_renamed;
@@ -47,8 +48,10 @@ pub static SUBJECT: Subject = Subject {
         repeated_renames::AFTER_FAILED_OPEN,
         repeated_renames::AFTER_LATE_ANSWER,
         repeated_renames::BESIDE_LINKS,
-        repeated_renames::AFTER_NEW_PROCESS,
         repeated_renames::AFTER_PRUNING,
+        inherited_names::AFTER_NEW_PROCESS,
+        inherited_names::AFTER_OLD_VERSION,
+        inherited_names::KEPT_THROUGH_CRASH,
         attribute_age::SCENARIO,
         truncate_under_reader::SCENARIO,
         listed_while_renamed::SCENARIO,

@@ -268,8 +268,22 @@ pub(super) const ALL: &[Planted] = planted! {
         "a rename succeeds twice, because the mount has forgotten its source among the file's links";
     SUCCESSOR_FORGETS_SOURCE in [rename_after_new_process 2]:
         "a rename succeeds twice, because the kernel has cached its source before a takeover";
-    UNKNOWN_NAME_IS_SOURCE in [rename_after_new_process 2]:
+    UNKNOWN_NAME_IS_SOURCE in [rename_after_old_version 2]:
         "a rename succeeds twice after a takeover from a version that passes no names on";
+    UNSEEN_RENAME_FINDS_SOURCE in [rename_after_old_version 2]:
+        "after such a takeover, a rename succeeds twice if the mount cannot see its system call";
+    UNKNOWN_NAME_ENDS_ON_TIME in [rename_after_old_version 2]:
+        "after such a takeover, a rename succeeds twice if the lookup of its target is slow";
+    SUCCESSOR_FORGETS_DIRECTORY_NAME in [rename_after_old_version 2]:
+        "after such a takeover, the rename of a directory succeeds twice";
+    SECOND_TAKEOVER_LOSES_UNKNOWN_NAMES in [rename_after_old_version 2]:
+        "a rename succeeds twice if another takeover follows such a takeover at once";
+    SECOND_ATTEMPT_MEETS_UNKNOWN_NAME in [rename_after_old_version 2]:
+        "after such a takeover, the open of a renamed file fails with ESTALE";
+    KEPT_NAME_IS_SOURCE in [names_kept_through_crash 4]:
+        "a rename succeeds twice, because the kernel has kept its source through a crash";
+    PROMISE_OUTLIVES_CRASH in [names_kept_through_crash 4]:
+        "the kernel shows stale names and attributes for minutes after a crash of the mount";
     CRASH_HIDES_SOURCE in [rename_after_new_process 2]:
         "a rename succeeds twice, because it has begun before the mount was restarted after a crash";
     PRUNING_HIDES_SOURCE in [rename_after_pruning 4]:

@@ -9,7 +9,7 @@ use mooseng_core::errno::Errno;
 use mooseng_core::limits::Limits;
 use mooseng_sim_support::calm_day::{CalmDay, Machine};
 use mooseng_sim_support::files::calm;
-use mooseng_sim_world::cluster::mounts::{connect, upgrade};
+use mooseng_sim_world::cluster::mounts::connect;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::{Kernel, O_RDWR, Process};
 use mooseng_sim_world::scenario::Scenario;
@@ -64,20 +64,6 @@ pub const BESIDE_LINKS: Scenario = Scenario {
     ..AFTER_FAILED_OPEN
 };
 
-pub const AFTER_NEW_PROCESS: Scenario = Scenario {
-    name: "rename_after_new_process",
-    about: "the kernel has got the source of a rename before a takeover or a crash of the mount",
-    must_count: &[stats::OPERATIONS, stats::TAKEOVERS],
-    run: |seed| {
-        Box::pin(async move {
-            let day = CalmDay::new(seed).shares(false).latency_us(200, 500).begin().await;
-            let program = day.program(1, rename_after_new_processes);
-            program.ends(Duration::from_secs(500), "the programs do not end").await;
-        })
-    },
-    ..AFTER_FAILED_OPEN
-};
-
 pub const AFTER_PRUNING: Scenario = Scenario {
     name: "rename_after_pruning",
     about: "the kernel has long cached the source of a rename, and the mount has too many records",
@@ -94,7 +80,7 @@ pub const AFTER_PRUNING: Scenario = Scenario {
 };
 
 /// O1: the file can be renamed only once.
-fn check_one_wins(source: &str, outcomes: [Result<(), Errno>; 2]) {
+pub(super) fn check_one_wins(source: &str, outcomes: [Result<(), Errno>; 2]) {
     if !outcomes.contains(&Ok(())) || !outcomes.contains(&Err(Errno::ENOENT)) {
         violation(Oracle::Linearizability, format!("two renames of {source} give {outcomes:?}"));
     }
@@ -221,55 +207,6 @@ async fn rename_beside_links(machine: Machine) {
         let renamed = rival.rename(&job, &claimed).await;
         sync_names(&mut rival).await;
         check_one_wins(&job, [renamed, user.rename(&job, &claimed).await]);
-    }
-}
-
-/// Even rounds have a takeover, and every second one passes no names on. In odd rounds the mount
-/// crashes, and the lookup of the rename's target waits for the next process, as does an open through two
-/// directories. The mount can see system calls only after a takeover without names.
-async fn rename_after_new_processes(machine: Machine) {
-    const RESTART: Duration = Duration::from_millis(100);
-    let ttl = machine.config.limits.attr_ttl;
-    let other = Kernel::new(machine.mount().await, ttl, machine.rng("other"));
-    let kernel = Kernel::with_version(machine.mount().await, ttl, machine.rng("kernel"), false);
-    let (mut rival, user, mut reader) = (other.process(), kernel.process(), kernel.process());
-
-    let names = |round| ["job", "claimed", "dir"].map(|it| format!("{it}{round}"));
-    for [job, _, dir] in (0..ROUNDS / 4).map(names) {
-        create(&mut rival, &job).await;
-        calm(rival.mkdir(&dir).await);
-        calm(rival.mkdir(&format!("{dir}/in")).await);
-        create(&mut rival, &format!("{dir}/in/file")).await;
-    }
-    sync_names(&mut rival).await;
-
-    for round in 0..ROUNDS / 4 {
-        let [job, claimed, dir] = names(round);
-        let has_no_names = round % 4 == 2;
-        kernel.hands_no_names.store(has_no_names, Relaxed);
-        kernel.shows_calls.store(has_no_names, Relaxed);
-        tokio::time::sleep(ttl * 2).await;
-        calm(user.stat(".").await);
-        calm(user.stat(&job).await);
-        let renamed = rival.rename(&job, &claimed).await;
-        sync_names(&mut rival).await;
-
-        let again = if round.is_multiple_of(2) {
-            upgrade((&machine.context, &machine.config, ""), &kernel, |_| {}, None).await;
-            user.rename(&job, &claimed).await
-        } else {
-            let restarts = kernel.survive_crash(async {
-                tokio::time::sleep(RESTART).await;
-                machine.mount().await
-            });
-            let opens = async {
-                tokio::time::sleep(RESTART / 2).await;
-                let file = calm(reader.open(&format!("{dir}/in/file"), O_RDWR).await);
-                calm(reader.close(file).await);
-            };
-            tokio::join!(biased; restarts, user.rename(&job, &claimed), opens).1
-        };
-        check_one_wins(&job, [renamed, again]);
     }
 }
 
