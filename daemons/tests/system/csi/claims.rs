@@ -10,6 +10,7 @@ use mooseng_csi::pb::*;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::PermissionsExt;
 use tonic::Code;
 
 pub fn of_class(name: &str, bytes: i64, parameters: &[(&str, &str)]) -> CreateVolumeRequest {
@@ -226,6 +227,28 @@ fn a_directory_of_a_snapshot_stays_readable_through_crashes() {
         drop(held);
         driver.end(&pod).unwrap();
     }
+}
+
+#[test]
+fn a_held_directory_shows_changes_after_a_crash() {
+    let _turn = turn();
+    let Some(driver) = Driver::start("held") else { return };
+    driver.create(claim("a", 1 << 30));
+    let outside = driver.cluster.mount("outside");
+    fs::create_dir(outside.path("k8s/a/sub")).unwrap();
+    outside.unmount();
+
+    let pod = driver.pod("pod", "a", writer());
+    let held = File::open(pod.target.path("sub")).unwrap();
+    let mode = || Some(held.metadata().ok()?.permissions().mode() & 0o777);
+    assert_ne!(mode().unwrap(), 0o711);
+    driver.crash_mount();
+
+    let outside = driver.cluster.mount("outside");
+    fs::set_permissions(outside.path("k8s/a/sub"), fs::Permissions::from_mode(0o711)).unwrap();
+    until("the pod sees the new mode", 30, || (mode() == Some(0o711)).then_some(()));
+    drop(held);
+    driver.end(&pod).unwrap();
 }
 
 /// Maps the ids of `argv[1]` as a runtime does for a pod whose root is 100000 on the node, and
