@@ -303,6 +303,7 @@ impl Frontend {
     pub async fn unlink(&self, call: Call, name: &[u8]) -> Result<(), Errno> {
         self.check_whole_path(call)?;
         let _locked = self.revoker.lock(call.ino, true);
+        self.note_locks(&[call.ino]);
         self.listings.drop_listing(call.ino).await;
         let _unlinking = self.files.unlinking(call.ino, name).await;
         self.settle_name(call, (call.ino, name), self.client.unlink(call.ino, name).await)
@@ -330,6 +331,7 @@ impl Frontend {
     ) -> Result<(), Errno> {
         self.check_whole_path(call)?;
         let _locked = [call.ino, new.0].map(|dir| self.revoker.lock(dir, true));
+        self.note_locks(&[call.ino, new.0]);
         // A directory that moves gets another `..`.
         let moved =
             [self.client.cache.hint(call.ino, &name), self.client.cache.hint(new.0, &new.1)];

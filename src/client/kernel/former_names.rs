@@ -31,8 +31,8 @@ const FIRST_STAND_IN: u64 = 1 << 62;
 const RENAME_TTL: Duration = Duration::from_secs(60);
 /// A first attempt waits so long for an expiry. It often holds the lock itself, and can be repeated.
 const FIRST_WAIT: Duration = Duration::from_millis(10);
-/// It waits longer if the former name is unknown, because its repetition must wait until that has run out.
-const UNKNOWN_NAME_WAIT: Duration = Duration::from_millis(80);
+/// The wait for a directory's lock after unknown names have run out.
+const UNKNOWN_NAME_WAIT: Duration = Duration::from_millis(100);
 /// The wait of a second attempt.
 const LAST_WAIT: Duration = Duration::from_millis(500);
 /// Longest time for which the expiry of an inode's surplus names goes on. The next one takes the rest.
@@ -93,20 +93,18 @@ impl Frontend {
 
         tracing::trace!(attr.inode, ?former, "inode has former names");
         let expired = self.expire_names(attr, former, is_target);
-        let is_no_rename = has_unknown_name.then(|| self.rule_out_rename(call.ino));
+        let ruled_out = has_unknown_name.then(|| self.rule_out_unknown_source(call.ino));
         let is_safe =
-            join3(expired, OptionFuture::from(earlier_rename), OptionFuture::from(is_no_rename));
+            join3(expired, OptionFuture::from(earlier_rename), OptionFuture::from(ruled_out));
         match is_target {
             Some(false) => return None,
             Some(true) => {}
             None => {
-                let wait = if self.callers.fails_by_stand_in(call, attr.kind()) {
-                    LAST_WAIT
-                } else if has_unknown_name {
-                    UNKNOWN_NAME_WAIT
-                } else {
-                    FIRST_WAIT
-                };
+                let is_last = self.callers.fails_by_stand_in(call, attr.kind());
+                let mut wait = if is_last { LAST_WAIT } else { FIRST_WAIT };
+                if let Some(unknown) = self.unknown_names.get().filter(|_| has_unknown_name) {
+                    wait = wait.max(UNKNOWN_NAME_WAIT) + unknown.time_left();
+                }
                 timeout(wait, is_safe).await.err()?;
             }
         }

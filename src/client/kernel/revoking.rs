@@ -349,11 +349,6 @@ impl Revoker {
         }
     }
 
-    /// Returns when the kernel has had the lock of this directory for the mount.
-    pub async fn await_lock(&self, dir: InodeId) {
-        self.drop_names_beside(dir, Vec::new(), LOOKUP_ENDS_WITHIN).await;
-    }
-
     /// Whether a request keeps this directory locked for so long that no expiry is possible now.
     pub fn is_blocked(&self, dir: InodeId) -> bool {
         self.is_locked(dir, |lock| now().since(lock.since) >= LOOKUP_ENDS_WITHIN)

@@ -2,15 +2,20 @@
 //!
 //! Version 0.5.0 says only which files the kernel has got lately. Until their names have run out, any of
 //! these files may be the source of a rename. Such a rename keeps its target's directory locked. So a
-//! lookup may find the file if the mount gets that lock meanwhile, and otherwise finds a stand-in.
+//! lookup may find the file if the mount gets that lock meanwhile.
+//!
+//! Otherwise the lookup finds a stand-in, but only when the names have run out. It may have waited for
+//! another call's lock, and only revalidate a name. The kernel then looks that name up once more under the
+//! lock, by when the doubt has ended. An earlier stand-in would reach calls that the kernel cannot repeat.
 
-use super::Frontend;
-use super::revoking::Revoker;
-use futures_util::{StreamExt, stream};
+use super::{Frontend, KernelCache};
+use futures_util::future::select;
+use futures_util::{FutureExt, StreamExt, stream};
 use mooseng_core::ids::InodeId;
 use mooseng_core::seam::{Mono, now};
 use mooseng_core::{guard, shrunk};
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -24,14 +29,14 @@ pub(super) struct UnknownNames {
     /// When the names have run out.
     until: Mono,
     doubts: watch::Sender<Doubts>,
-    revoker: Arc<Revoker>,
+    cache: Arc<dyn KernelCache>,
 }
 
 /// Both sets are empty once no rename can hold an unknown name.
 struct Doubts {
     files: BTreeSet<InodeId>,
-    /// The directories that have had a lookup before the names ran out. Each stays until the mount has
-    /// had its lock after that time, because the kernel may look the target of a rename up again.
+    /// The directories that have had a lookup before the names ran out. Each stays until its lock has
+    /// changed hands after that time, because the kernel may look the target of a rename up again.
     dirs: BTreeSet<InodeId>,
 }
 
@@ -54,18 +59,28 @@ impl UnknownNames {
         doubts.files.contains(&ino) && (now() < self.until || is_pending)
     }
 
-    /// Returns when the mount has had the lock of a directory, so no request that is still under way holds it.
-    async fn pass_lock(&self, dir: InodeId) {
-        let have_run_out = self.until <= now();
-        self.revoker.await_lock(dir).await;
-        if have_run_out {
+    /// Records that the lock of a directory has just been held by the mount, or by a call that has finished
+    /// its lookups.
+    fn note_lock(&self, dir: InodeId) {
+        if self.until <= now() {
             self.doubts.send_if_modified(|doubts| doubts.dirs.remove(&dir));
         }
     }
 
+    /// Returns when the mount has had the lock of a directory, so no lookup that still waits holds it.
+    async fn pass_lock(&self, dir: InodeId) {
+        self.cache.drop_names(dir, Vec::new()).await;
+        self.note_lock(dir);
+    }
+
+    /// The time until the names have run out.
+    pub fn time_left(&self) -> Duration {
+        now().until(self.until)
+    }
+
     /// Ends all doubts as soon as that is possible.
     async fn resolve(&self) {
-        sleep(now().until(self.until)).await;
+        sleep(self.time_left()).await;
         let dirs = self.doubts.borrow().dirs.clone();
         stream::iter(dirs)
             .for_each_concurrent(shrunk!(LOCKS_AT_ONCE), |dir| self.pass_lock(dir))
@@ -80,7 +95,7 @@ impl UnknownNames {
 
     /// The same, but waits at most `lock_wait` after the names have run out.
     pub async fn await_end_within(&self, lock_wait: Duration) {
-        _ = timeout(now().until(self.until) + lock_wait, self.await_end()).await;
+        _ = timeout(self.time_left() + lock_wait, self.await_end()).await;
     }
 }
 
@@ -96,7 +111,7 @@ impl Frontend {
             Arc::new(UnknownNames {
                 until: now() + names_last,
                 doubts: watch::Sender::new(Doubts { files, dirs: BTreeSet::new() }),
-                revoker: self.revoker.clone(),
+                cache: self.cache.clone(),
             })
         });
         let unknown = unknown.clone();
@@ -108,12 +123,28 @@ impl Frontend {
         self.unknown_names.get().is_some_and(|unknown| unknown.may_hold(dir, ino))
     }
 
-    /// Returns when it is certain that a waiting lookup in this directory is not part of a rename.
-    pub(super) async fn rule_out_rename(&self, dir: InodeId) {
-        let Some(unknown) = self.unknown_names.get().cloned() else { return };
-        if guard!(UNSEEN_RENAME_FINDS_SOURCE, true) {
-            // The lookup may stop waiting, and the lock then still ends the doubt about its directory.
-            _ = self.client.runtime.spawn(async move { unknown.pass_lock(dir).await }).await;
+    /// Records a request for which the kernel has locked these directories exclusively. Without this, each
+    /// call that is queued for such a lock would wait for the mount's turn in vain.
+    pub(super) fn note_locks(&self, dirs: &[InodeId]) {
+        if let Some(unknown) = self.unknown_names.get()
+            && guard!(WAITS_FOR_UNKNOWN_NAMES_ADD_UP, true)
+        {
+            dirs.iter().for_each(|dir| unknown.note_lock(*dir));
         }
+    }
+
+    /// Returns when it is certain that a waiting lookup in this directory is not part of a rename with an
+    /// unknown source.
+    pub(super) async fn rule_out_unknown_source(&self, dir: InodeId) {
+        let Some(unknown) = self.unknown_names.get().cloned() else { return };
+        if !guard!(UNSEEN_RENAME_FINDS_SOURCE, true) {
+            return;
+        }
+
+        let mut doubts = unknown.doubts.subscribe();
+        let has_ended = doubts.wait_for(|doubts| !doubts.dirs.contains(&dir)).map(drop);
+        // The lookup may stop waiting, and the lock then still ends the doubt about its directory.
+        let passed = self.client.runtime.spawn(async move { unknown.pass_lock(dir).await });
+        select(pin!(has_ended), passed).await;
     }
 }

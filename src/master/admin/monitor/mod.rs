@@ -34,6 +34,8 @@ const SAMPLED_EVERY: Duration = Duration::from_secs(60);
 /// The log tells of a missing leader at this check in a row. A removed master takes a moment to
 /// learn of its removal.
 const UNHEARD_CHECKS: u64 = 3;
+/// During an outage, a master looks this often whether it has become the leader.
+const LEADERSHIP_POLLED_EVERY: Duration = Duration::from_millis(50);
 /// Most events in one command, and most that wait for one.
 const EVENTS_AT_ONCE: usize = 64;
 /// Longest subject and text of an event, bytes.
@@ -144,8 +146,10 @@ struct Watcher {
     sampled: Option<(Mono, pb::Load)>,
     /// Number of checks in a row at which this master has known no leader.
     unheard: u64,
-    /// Whether an event of this term tells of the last time without a leader.
-    told_outage: bool,
+    /// When the last check began.
+    checked: Option<Mono>,
+    /// Number of further checks at which this leader accepts the report of an outage.
+    outage_checks: u32,
     /// Whether the log tells that this master is no member any more.
     told_removal: bool,
 }
@@ -158,7 +162,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let checking = async {
         let mut watcher = Watcher::default();
         loop {
-            tokio::time::sleep(shared.limits.check_period).await;
+            await_check(&shared).await;
             if let Err(failure) = watcher.check(&shared).await {
                 tracing::debug!("the cluster was not checked: {}", failure.message);
             }
@@ -167,10 +171,36 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     tokio::join!(biased; checking, census::run(&shared));
 }
 
+/// Waits for the next check. A master that ends an outage as the leader checks at once, because it may be
+/// the only one that knows of the outage.
+async fn await_check(shared: &Shared) {
+    let is_in_outage = shared.monitor.outages.lock().is_ongoing();
+    let leads_again = async {
+        if !guard!(OUTAGE_WAITS_FOR_CHECK, is_in_outage) {
+            return std::future::pending().await;
+        }
+        loop {
+            tokio::time::sleep(LEADERSHIP_POLLED_EVERY).await;
+            let raft = &shared.raft;
+            if raft.is_leader_ready() && !raft.is_unheard_for(shared.limits.server_suspect) {
+                return;
+            }
+        }
+    };
+    _ = tokio::time::timeout(shared.limits.check_period, leads_again).await;
+}
+
 impl Watcher {
     async fn check(&mut self, shared: &Shared) -> Result<(), Failure> {
         let monitor = &shared.monitor;
         let patience = shared.limits.server_suspect;
+        let previous = self.checked.replace(seam::now());
+        // The other masters may have missed this leader while its process was stopped.
+        if previous.is_some_and(|at| seam::now().since(at) > shared.limits.check_period + patience)
+        {
+            self.outage_checks = outages::ACCEPTED_CHECKS;
+        }
+
         let forgotten =
             monitor.outages.lock().forget_recorded(shared.raft.term(), &shared.raft.view());
         forgotten.map_err(shared.stops())?;
@@ -198,7 +228,7 @@ impl Watcher {
             self.unheard = 0;
             // A leader keeps its term if the other masters were down.
             if guard!(SECOND_OUTAGE_IN_TERM_UNTOLD, true) {
-                self.told_outage = false;
+                self.outage_checks = outages::ACCEPTED_CHECKS;
             }
         }
         if !shared.raft.is_leader_ready() {
@@ -213,18 +243,22 @@ impl Watcher {
         self.commit(shared, &status).await
     }
 
-    /// Records that a master was without a leader, once for each term and each outage of this master.
+    /// Records that a master was without a leader, once for each gap in this master's leadership.
     fn tell_outage(&mut self, shared: &Shared, status: &pb::StatusReply) {
+        if guard!(LONE_MASTER_REPORTS_OUTAGE, self.outage_checks == 0) {
+            return;
+        }
+
+        self.outage_checks = self.outage_checks.saturating_sub(1);
         let longest = status.masters.iter().max_by_key(|master| master.leaderless_ms);
-        if let Some(master) = longest.filter(|master| master.leaderless_ms > 0 && !self.told_outage)
-        {
+        if let Some(master) = longest.filter(|master| master.leaderless_ms > 0) {
             let node = master.node;
             let time = checks::span(master.leaderless_ms);
             let text = format!(
                 "the cluster has a leader again; master m{node} had no leader for about {time}"
             );
             shared.monitor.happened(outages::CHECK, Severity::Critical, &text);
-            self.told_outage = true;
+            self.outage_checks = 0;
         }
     }
 
@@ -233,7 +267,8 @@ impl Watcher {
         let node = shared.raft.node();
         let term = shared.raft.term();
         if self.term != term {
-            *self = Watcher { term, ..Watcher::default() };
+            let outage_checks = outages::ACCEPTED_CHECKS;
+            *self = Watcher { term, outage_checks, checked: self.checked, ..Watcher::default() };
             let view = shared.raft.view();
             for row in events(shared, &view)?.events {
                 self.open.record(row.kind(), &row.problem.clone().unwrap_or_default());

@@ -14,8 +14,11 @@ use std::time::Duration;
 
 /// The check that an outage's event belongs to.
 pub(super) const CHECK: &str = "no_leader";
-/// If one leader has recorded no event for this long, only this master was cut off.
-const REPORTED_FOR: Duration = Duration::from_secs(60);
+/// A leader accepts the masters' reports at this many checks after a gap in its leadership. A later
+/// report comes from a master that was cut off by itself.
+pub(super) const ACCEPTED_CHECKS: u32 = 4;
+/// A master gives its report up after this many checks under one leader.
+const REPORTED_CHECKS: u32 = ACCEPTED_CHECKS * 2;
 
 /// The periods in which one master has known no leader.
 #[derive(Default)]
@@ -34,9 +37,9 @@ struct Ongoing {
 struct Unrecorded {
     length: Duration,
     first_event: u64,
-    /// The term of the latest leader, and since when this master has known it.
+    /// The term of the latest leader, and the number of this master's checks under that leader.
     term: Term,
-    term_began: Mono,
+    checks: u32,
 }
 
 impl Outages {
@@ -53,27 +56,33 @@ impl Outages {
     pub fn end(&mut self, term: Term) -> bool {
         let Some(Ongoing { since, first_event }) = self.ongoing.take() else { return false };
 
-        let now = seam::now();
-        let length = now.since(since).max(self.unrecorded_length());
-        self.unrecorded = Some(Unrecorded { length, first_event, term, term_began: now });
+        let length = seam::now().since(since).max(self.unrecorded_length());
+        self.unrecorded = Some(Unrecorded { length, first_event, term, checks: 0 });
         true
     }
 
-    /// Forgets an outage that an event records, or that the leader of this term has ignored.
+    /// Forgets an outage that an event records, or that the leader of this term has ignored. Must be
+    /// called at each check.
     pub fn forget_recorded(&mut self, term: Term, tables: &impl Read) -> Result<(), TableError> {
         let Some(outage) = &mut self.unrecorded else { return Ok(()) };
 
         let is_given_up = if outage.term == term {
-            self.ongoing.is_none() && seam::now().since(outage.term_began) > REPORTED_FOR
+            outage.checks += u32::from(self.ongoing.is_none());
+            outage.checks > REPORTED_CHECKS
         } else {
             outage.term = term;
-            outage.term_began = seam::now();
+            outage.checks = 0;
             !guard!(OUTAGE_REPORTED_ONCE, true)
         };
         if is_given_up || has_outage_event(tables, outage.first_event)? {
             self.unrecorded = None;
         }
         Ok(())
+    }
+
+    /// Whether this master has known no leader at its last check.
+    pub fn is_ongoing(&self) -> bool {
+        self.ongoing.is_some()
     }
 
     /// The length of the longest outage that has ended, and that no event records yet.

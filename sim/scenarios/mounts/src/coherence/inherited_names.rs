@@ -7,6 +7,7 @@
 
 use super::repeated_renames::check_one_wins;
 use super::replaced_unseen::{create, sync_names};
+use futures_util::future::join_all;
 use mooseng_client::kernel::CachedNames;
 use mooseng_core::errno::Errno;
 use mooseng_core::seam::now;
@@ -17,6 +18,7 @@ use mooseng_sim_world::failure::{Oracle, stuck, violation};
 use mooseng_sim_world::kernel::{Kernel, O_RDWR, Process};
 use mooseng_sim_world::scenario::Scenario;
 use mooseng_sim_world::stats;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -136,14 +138,22 @@ enum Twist {
     Directory,
     /// Another program has just begun to open the target.
     OpenedTarget,
+    /// The same, and the kernel has cached an older file under that name.
+    ReplacedTarget,
     /// The mount is taken over once more.
     SecondTakeover,
     /// The masters answer the lookup of the target only after the source's name has run out.
     SlowLookup,
 }
 
-const TWISTS: [Twist; 5] =
-    [Twist::None, Twist::Directory, Twist::OpenedTarget, Twist::SecondTakeover, Twist::SlowLookup];
+const TWISTS: [Twist; 6] = [
+    Twist::None,
+    Twist::Directory,
+    Twist::OpenedTarget,
+    Twist::ReplacedTarget,
+    Twist::SecondTakeover,
+    Twist::SlowLookup,
+];
 
 /// Runs each twist with and without a view of system calls.
 async fn rename_after_old_versions(machine: Machine) {
@@ -156,8 +166,11 @@ async fn rename_after_old_versions(machine: Machine) {
     for (round, (twist, shows_calls)) in rounds.enumerate() {
         let [job, claimed] = ["job", "claimed"].map(|it| format!("{it}{round}"));
         match twist {
-            Twist::Directory => _ = calm(rival.mkdir(&job).await),
+            Twist::Directory => calm(rival.mkdir(&job).await),
             _ => create(&mut rival, &job).await,
+        }
+        if twist == Twist::ReplacedTarget {
+            create(&mut rival, &claimed).await;
         }
         sync_names(&mut rival).await;
         sleep(limits.name_use_max() * 2).await;
@@ -165,6 +178,9 @@ async fn rename_after_old_versions(machine: Machine) {
         kernel.shows_calls.store(shows_calls, Relaxed);
         calm(user.stat(".").await);
         calm(user.stat(&job).await);
+        if twist == Twist::ReplacedTarget {
+            calm(user.stat(&claimed).await);
+        }
         let renamed = rival.rename(&job, &claimed).await;
         sync_names(&mut rival).await;
         take_over_without_names(&machine, &kernel).await;
@@ -173,7 +189,7 @@ async fn rename_after_old_versions(machine: Machine) {
             take_over(&machine, &kernel).await;
         }
         let meanwhile = async {
-            if twist == Twist::OpenedTarget {
+            if matches!(twist, Twist::OpenedTarget | Twist::ReplacedTarget) {
                 open_and_close(&mut reader, &claimed).await;
             } else if twist == Twist::SlowLookup {
                 silence_client(&machine.world());
@@ -194,6 +210,33 @@ async fn rename_after_old_versions(machine: Machine) {
     // The kernel revalidates a name once its time to live has ended.
     sleep(limits.attr_ttl).await;
     check_open_is_prompt(&mut reader, "busy").await;
+
+    rename_in_crowd(&machine, &kernel).await;
+}
+
+/// O7: many threads rename their own files in one directory. Their waits for the names to run out must
+/// not add up.
+async fn rename_in_crowd(machine: &Machine, kernel: &Arc<Kernel>) {
+    const THREADS: usize = 32;
+    let names_last = machine.config.limits.name_use_max();
+    let mut crowd = Vec::from_iter((0..THREADS).map(|it| (kernel.process(), format!("own{it}"))));
+    for (process, path) in &mut crowd {
+        create(process, path).await;
+    }
+    take_over_without_names(machine, kernel).await;
+
+    let began = now();
+    join_all(crowd.iter().map(async |(process, path)| {
+        let moved = format!("{path}.moved");
+        calm(process.rename(path, &moved).await);
+        calm(process.stat(&moved).await);
+        calm(process.rename(&moved, path).await);
+    }))
+    .await;
+    let took = now().since(began);
+    if took > names_last * 2 {
+        stuck(Oracle::Availability, format!("{THREADS} threads take {took:?} after a takeover"));
+    }
 }
 
 async fn take_over_without_names(machine: &Machine, kernel: &Kernel) {

@@ -278,8 +278,10 @@ pub(super) const ALL: &[Planted] = planted! {
         "after such a takeover, the rename of a directory succeeds twice";
     SECOND_TAKEOVER_LOSES_UNKNOWN_NAMES in [rename_after_old_version 2]:
         "a rename succeeds twice if another takeover follows such a takeover at once";
-    SECOND_ATTEMPT_MEETS_UNKNOWN_NAME in [rename_after_old_version 2]:
+    SECOND_ATTEMPT_MEETS_UNKNOWN_NAME in [rename_after_old_version 8]:
         "after such a takeover, the open of a renamed file fails with ESTALE";
+    WAITS_FOR_UNKNOWN_NAMES_ADD_UP in [rename_after_old_version 4]:
+        "after such a takeover, each rename in a busy directory adds to the delay of the others";
     KEPT_NAME_IS_SOURCE in [names_kept_through_crash 4]:
         "a rename succeeds twice, because the kernel has kept its source through a crash";
     PROMISE_OUTLIVES_CRASH in [names_kept_through_crash 4]:

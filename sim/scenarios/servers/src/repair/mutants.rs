@@ -22,10 +22,14 @@ pub(super) const ALL: &[Planted] = planted! {
         "a draining server that the leader has not heard yet is shown without replicas";
     SILENT_SERVER_COUNTS_AS_READABLE in [honest_status 6]:
         "files on silent servers are not listed as unreadable";
-    OUTAGE_REPORTED_ONCE in [outage_events 8]:
+    OUTAGE_REPORTED_ONCE in [outage_events 24]:
         "no event records an outage if the first leader after it does not last";
     SECOND_OUTAGE_IN_TERM_UNTOLD in [outage_events 4]:
         "no event records the second outage in one term";
+    OUTAGE_WAITS_FOR_CHECK in [outage_events 8]:
+        "no event records an outage if its only witness leads for less than the time between checks";
+    LONE_MASTER_REPORTS_OUTAGE in [outage_events 4]:
+        "a critical event records an outage when only one follower was cut off";
     MAINTAINED_SERVER_DECLARED_DEAD in [honest_status 6]:
         "a server in maintenance is declared dead";
 };

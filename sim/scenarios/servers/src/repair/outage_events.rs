@@ -1,10 +1,12 @@
-//! The masters lose their quorum twice under one leader. Then they lose it together with the leader,
-//! and the next leader hands over before its first check.
+//! One follower is cut off. Then the masters lose their quorum again and again: under one leader, with
+//! leaders that hand over at once afterwards, and with a next leader that dies within a second.
 //!
-//! Checked (O21): an event records each outage, and the events stop. Not checked: their texts.
+//! Checked (O21): an event records each outage and nothing else, and the events stop. Not checked: their
+//! texts.
 
+use mooseng_core::seam::now;
 use mooseng_namespace::tables::Events;
-use mooseng_sim_support::calm_day::{CalmDay, Day};
+use mooseng_sim_support::calm_day::{CalmDay, Day, silence};
 use mooseng_sim_support::strikes::masters_know_rules;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::scenario::Scenario;
@@ -24,8 +26,8 @@ const LOOKS_EVERY: Duration = Duration::from_millis(10);
 pub const SCENARIO: Scenario = Scenario {
     name: "outage_events",
     about: "an event records each time without a leader, also if the next leader does not last",
-    seeds: 4,
-    limit: Duration::from_secs(600),
+    seeds: 2,
+    limit: Duration::from_secs(900),
     must_count: &[RECORDED],
     run: |seed| Box::pin(run(seed)),
 };
@@ -36,6 +38,17 @@ async fn run(seed: u64) {
     let day = CalmDay::of(Options { monitored: true, ..options }).begin().await;
     masters_know_rules(&day).await;
     sleep(RECORDED_WITHIN).await;
+
+    silence(&day.world, &day.followers()[0]);
+    sleep(OUTAGE).await;
+    day.world.no_holes();
+    sleep(RECORDED_WITHIN).await;
+    if outage_events(&day) > 0 {
+        violation(
+            Oracle::Monitoring,
+            "an event records an outage although the leader had a quorum",
+        );
+    }
 
     for _ in 0..2 {
         let before = outage_events(&day);
@@ -49,6 +62,14 @@ async fn run(seed: u64) {
         let absent = [day.leader().await, day.followers().swap_remove(0)];
         suffer_outage(&day, &absent).await;
         replace_next_leader(&day).await;
+        check_recorded(&day, before).await;
+    }
+
+    for _ in 0..2 {
+        let before = outage_events(&day);
+        let absent = [day.leader().await, day.followers().swap_remove(0)];
+        suffer_outage(&day, &absent).await;
+        kill_next_leader(&day).await;
         check_recorded(&day, before).await;
     }
 
@@ -77,6 +98,27 @@ async fn replace_next_leader(day: &Day) {
             day.world.run_on(&name, async move { leader.hand_over(node).await }).await;
         }
     }
+}
+
+/// Restarts the next leader before its regular check is likely to have come.
+async fn kill_next_leader(day: &Day) {
+    const LEADS_FOR: Duration = Duration::from_millis(500);
+
+    // A master that restarts as the leader may be deposed at once.
+    let mut leader = None;
+    let mut since = now();
+    while leader.is_none() || now().since(since) < LEADS_FOR {
+        sleep(LOOKS_EVERY).await;
+        let present = day.cluster.leader_name(&day.world);
+        if present != leader {
+            leader = present;
+            since = now();
+        }
+    }
+
+    let leader = Vec::from_iter(leader);
+    day.kill(&leader);
+    day.restart(&leader).await;
 }
 
 /// The number of events about outages in the leader's tables.
