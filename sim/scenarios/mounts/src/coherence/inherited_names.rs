@@ -138,7 +138,7 @@ enum Twist {
     Directory,
     /// Another program has just begun to open the target.
     OpenedTarget,
-    /// The same, and the kernel has cached an older file under that name.
+    /// Another program first opens the target, under whose name the kernel has cached an older file.
     ReplacedTarget,
     /// The mount is taken over once more.
     SecondTakeover,
@@ -187,9 +187,11 @@ async fn rename_after_old_versions(machine: Machine) {
 
         if twist == Twist::SecondTakeover {
             take_over(&machine, &kernel).await;
+        } else if twist == Twist::ReplacedTarget {
+            open_and_close(&mut reader, &claimed).await;
         }
         let meanwhile = async {
-            if matches!(twist, Twist::OpenedTarget | Twist::ReplacedTarget) {
+            if twist == Twist::OpenedTarget {
                 open_and_close(&mut reader, &claimed).await;
             } else if twist == Twist::SlowLookup {
                 silence_client(&machine.world());
