@@ -228,6 +228,7 @@ impl Core {
         let db = inner.machine.db();
         SpaceNeeds {
             log_is_low,
+            checkpoint_lacks_space: self.shared.checkpoint_lacks_space.load(Ordering::Relaxed),
             checkpoint_bytes: db.least_checkpoint_bytes(),
             pending_bytes: db.pending_checkpoint_bytes(),
         }

@@ -114,6 +114,8 @@ pub struct Shared {
     /// Whether to try the next checkpoint even if the disk might have no room for it, because the
     /// log cannot continue without it.
     pub pressed: AtomicBool,
+    /// Whether the checkpoint under way has found the disk full.
+    pub checkpoint_lacks_space: AtomicBool,
     operations: AtomicU64,
     /// Number of the rules that the last command was applied by.
     rules: AtomicU32,
@@ -167,6 +169,7 @@ impl Shared {
             finished: Notify::new(),
             running: AtomicBool::new(false),
             pressed: AtomicBool::new(false),
+            checkpoint_lacks_space: AtomicBool::new(false),
             cache_bytes: limits.redb_cache_bytes,
             operations: AtomicU64::new(0),
             rules: AtomicU32::new(rules),
@@ -493,6 +496,8 @@ impl Builder {
             };
             let tried = self.shared.work.run(write).await;
             let (again, written) = tried.ok_or_else(|| io::Error::other(STOPPING))?;
+            let lacks_space = written.as_ref().is_err_and(TableError::is_full);
+            self.shared.checkpoint_lacks_space.store(lacks_space, Ordering::Relaxed);
             match written {
                 Ok(finished) => return Ok(Some(finished)),
                 Err(error) if error.is_full() => {

@@ -11,14 +11,15 @@
 //!
 //! **Checkpoints** begin earlier while space is low, because the log can reuse a segment only when
 //! a checkpoint covers its entries. Proposals wait while the checkpoint of the pending changes
-//! might not fit on the disk (`Core::wait_for_room`). A checkpoint that finds the disk full is
-//! tried again until there is room (`machine`).
+//! might not fit on the disk (`Core::wait_for_room`). A checkpoint that finds the disk full makes
+//! space low, and is tried again until there is room (`machine`).
 //!
 //! **The table file** may have free pages inside, which checkpoints use first. So these pages count
 //! as free space. If they are enough for a small checkpoint, the disk need not have room for
 //! another log segment, because the log can always reuse its old segments.
 
 use super::work::DiskWork;
+use mooseng_core::guard;
 use mooseng_core::limits::{BLOCK_BYTES, Limits};
 use mooseng_core::pb::DiskRoom;
 use mooseng_core::seam::{Disk, DiskFile, OpenMode};
@@ -48,6 +49,9 @@ pub struct Space {
 pub struct SpaceNeeds {
     /// Whether the disk had no room for the log's next segment.
     pub log_is_low: bool,
+    /// Whether it had no room for a checkpoint. The sizes below are estimates, and some filesystems
+    /// cannot allocate all the space that they show as free.
+    pub checkpoint_lacks_space: bool,
     /// Space that a checkpoint of a few rows takes, bytes; 0 if the free pages of the table file
     /// are enough.
     pub checkpoint_bytes: u64,
@@ -157,7 +161,9 @@ impl Space {
         // A reserve that is created now takes its blocks from the free ones.
         let had_reserve = self.reserve.is_some();
         let needed = needs.segment_and_checkpoint(self.segment_bytes).max(needs.pending_bytes);
-        let is_short = free < needed || needs.log_is_low;
+        let is_short = free < needed
+            || needs.log_is_low
+            || guard!(FAILED_CHECKPOINT_KEEPS_RESERVE, needs.checkpoint_lacks_space);
         if self.reserve.is_some() && is_short {
             self.remove_reserve();
         } else if self.reserve.is_none() && !is_short {
@@ -229,7 +235,12 @@ mod tests {
 
     #[test]
     fn what_log_and_tables_need_is_not_spare() {
-        let needs = SpaceNeeds { log_is_low: false, checkpoint_bytes: 16, pending_bytes: 30 };
+        let needs = SpaceNeeds {
+            log_is_low: false,
+            checkpoint_lacks_space: false,
+            checkpoint_bytes: 16,
+            pending_bytes: 30,
+        };
         assert_eq!(needs.spare_bytes(100, 32), 100 - (32 + 16) - 30);
         assert_eq!(needs.spare_bytes(60, 32), 0, "space is not low yet, but will be soon");
         let in_file = SpaceNeeds { checkpoint_bytes: 0, ..needs };

@@ -232,7 +232,7 @@ impl Disk for Handle {
         let state = self.admitted()?;
         Ok(Space {
             total: state.capacity,
-            free: state.free(),
+            free: state.free() + state.overstated,
             free_inodes: state.faults.no_inodes.then_some(0),
         })
     }

@@ -68,6 +68,8 @@ struct State {
     slow_until_ns: u64,
     /// Space taken by another program, bytes.
     taken: u64,
+    /// Space that the filesystem shows as free but cannot allocate, bytes.
+    overstated: u64,
     observer: Option<Observer>,
     recent: Recent,
 }
@@ -127,6 +129,7 @@ impl SimDisk {
             fills_at: None,
             slow_until_ns: 0,
             taken: 0,
+            overstated: 0,
             observer: None,
             recent: Recent::default(),
         };
@@ -323,6 +326,11 @@ impl SimDisk {
         let held = number.map_or(0, |number| state.content(number).allocated());
         let others = state.used() - held;
         state.taken = state.capacity.saturating_sub(others + bytes);
+    }
+
+    /// From now on the disk shows this many more free bytes than it can allocate.
+    pub fn overstate_free(&self, bytes: u64) {
+        self.state().overstated = bytes;
     }
 
     /// The other program frees its space.

@@ -69,6 +69,13 @@ pub const OVERLAY: Scenario = Scenario {
     run: |seed| Box::pin(run(seed, Event::OverlayFilled)),
 };
 
+pub const OVERSTATED: Scenario = Scenario {
+    name: "master_full_early",
+    about: "a master's checkpoint finds the disk full although that shows enough free space",
+    run: |seed| Box::pin(run(seed, Event::SpaceOverstated)),
+    ..OVERLAY
+};
+
 /// What happens to the masters in a run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Event {
@@ -80,11 +87,15 @@ enum Event {
     LittleLeft,
     /// Removals fill a small overlay.
     OverlayFilled,
+    /// The same, and at first the disks show more free space than they have.
+    SpaceOverstated,
 }
 
 /// The disk of each master: two segments of the log, the reserve, and a table file of some hundred
 /// KiB.
 const MASTER_BYTES: u64 = 2 << 20;
+/// More than a master expects a log segment and a small checkpoint to need.
+const OVERSTATED_BYTES: u64 = 256 << 10;
 /// Content of each file, an inline piece.
 const FILE_BYTES: usize = 500;
 const FILES_MAX: u32 = 20_000;
@@ -96,9 +107,14 @@ const DONE: u8 = 1;
 async fn run(seed: u64, event: Event) {
     let masters = if seed.is_multiple_of(4) { 3 } else { 1 };
     let calm = CalmDay::new(seed).masters(masters).copies(1);
-    let calm = calm.small_overlay(event == Event::OverlayFilled);
+    let calm = calm.small_overlay(matches!(event, Event::OverlayFilled | Event::SpaceOverstated));
     let day = Day { cluster: Cluster::of_small_masters(MASTER_BYTES), ..calm.prepare() };
     day.form().await;
+    if event == Event::SpaceOverstated {
+        for name in day.world.names(Role::Master) {
+            seam::spawn(overstate_until_low(day.world.clone(), day.cluster.clone(), name));
+        }
+    }
     day.program(1, move |machine| fills(machine, event));
     seam::spawn(day.world.clone().supervise());
     for _ in 0..3000 {
@@ -110,13 +126,26 @@ async fn run(seed: u64, event: Event) {
     stuck(Oracle::Availability, "the client is not done within 300 s");
 }
 
+/// Makes one master's estimate of its free space wrong, until that master has given up its reserve.
+async fn overstate_until_low(world: Arc<World>, cluster: Cluster, master: String) {
+    let disk = world.disks(&master)[0].clone();
+    disk.overstate_free(OVERSTATED_BYTES);
+    while !cluster.get(&master).is_some_and(|node| node.own_space_is_low()) {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    disk.overstate_free(0);
+}
+
 async fn fills(machine: Machine, event: Event) {
     let client = machine.mount().await;
     let steps = machine.steps.clone();
     let rng = machine.rng("filler");
     let filler = Filler { machine, client, rng, event, files: VecDeque::new(), latest: 0 };
     match event {
-        Event::MasterKilled | Event::DisksFilled | Event::OverlayFilled => filler.run().await,
+        Event::MasterKilled
+        | Event::DisksFilled
+        | Event::OverlayFilled
+        | Event::SpaceOverstated => filler.run().await,
         Event::LittleLeft => filler.run_with_little_left().await,
     }
     steps.reach(DONE);

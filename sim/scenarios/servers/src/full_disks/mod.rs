@@ -16,6 +16,7 @@ pub static SUBJECT: Subject = Subject {
         master_full::SCENARIO,
         master_full::TIGHT,
         master_full::OVERLAY,
+        master_full::OVERSTATED,
         leader_full::SCENARIO,
         servers_full_then_freed::SCENARIO,
         uneven_servers::SCENARIO,

@@ -6,6 +6,8 @@ use mooseng_sim_world::scenario::Planted;
 pub(super) const ALL: &[Planted] = planted! {
     FULL_OVERLAY_WAITS_FOR_SPACE in [master_full_overlay 8]:
         "on a full disk, removals wait for a checkpoint that waits for free space";
+    FAILED_CHECKPOINT_KEEPS_RESERVE in [master_full_early 8]:
+        "all changes hang if a checkpoint needs more space than was estimated";
     FULL_LEADER_KEEPS_LEADING in [leader_full 2]:
         "a leader with a full disk does not hand over to a master that has room";
     FULL_LEADER_REFUSES_AT_ONCE in [leader_full 6]:
