@@ -160,6 +160,12 @@ async fn admit_self(shared: &Shared) -> Result<(), Refusal> {
 fn sign_self(shared: &Shared) -> Result<(), Refusal> {
     let own = shared.pool.trust().credential();
     let authority = read(shared)?;
+    // With a certificate, a master that has lost its key would no longer admit the new one.
+    let is_listed = authority.roster.as_ref().is_some_and(|roster| roster.has_key(&own.key()));
+    if guard!(UNLISTED_MASTER_SIGNS_ITSELF, !is_listed) {
+        return Ok(());
+    }
+
     if let Some(certificate) = keys::sign(&authority.root_secret, &own.public_key(), own.role()) {
         shared
             .pool

@@ -5,6 +5,7 @@ mod export_rights;
 mod foreign_cluster;
 mod identity_chaos;
 mod invitations;
+mod lost_master_key;
 mod mutants;
 mod old_keys;
 
@@ -19,6 +20,7 @@ pub static SUBJECT: Subject = Subject {
         export_rights::SCENARIO,
         old_keys::SCENARIO,
         invitations::SCENARIO,
+        lost_master_key::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],

@@ -8,6 +8,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "the umask takes bits from a new inode's mode although its directory has a default ACL";
     INHERITED_ACL_CACHED_AS_ABSENT in [acls 4]:
         "a mount believes that an inode which it has created has no ACL";
+    UNLISTED_MASTER_SIGNS_ITSELF in [lost_master_key 4]:
+        "after a rotation, no process trusts the only master if it has lost its key just before";
     UNKNOWN_KEY_ANSWERED in [export_rights 20]:
         "the masters answer a key that they do not know";
     EXPORT_KEY_NOT_CHECKED in [export_rights 20]:
