@@ -20,7 +20,11 @@ pub const ALL: &[Regression] = regressions! {
     restored_files_with_lost_bytes_leave_the_trash in restored:
         Mark("check of chunks waits for the trash");
     an_outage_is_recorded_although_the_next_leader_does_not_last in outage_events:
-        Bug("OUTAGE_REPORTED_ONCE");
+        Bug("OUTAGE_WAITS_FOR_CHECK");
+    a_checkpoint_that_finds_the_disk_full_gets_the_reserve in master_full_early:
+        Bug("FAILED_CHECKPOINT_KEEPS_RESERVE");
+    a_master_admits_its_new_key_although_the_root_is_rotated_first in lost_master_key:
+        Bug("UNLISTED_MASTER_SIGNS_ITSELF");
     a_last_copy_whose_read_has_failed_is_a_source_of_repair in last_copy:
         Bug("LAST_COPY_NOT_SALVAGED");
     a_lost_file_of_a_snapshot_is_listed_before_its_purge in last_copy:

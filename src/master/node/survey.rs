@@ -43,7 +43,7 @@ pub(crate) fn describe(shared: &Shared, caller: Role) -> pb::LeaderReply {
         version: VERSION.to_owned(),
         host: seam::host_name(),
         clock_ms: seam::wall_ns() / 1_000_000,
-        leaderless_ms: shared.monitor.unrecorded_outage().as_millis() as u64,
+        leaderless_ms: shared.monitor.unrecorded_outage(|| shared.raft.view()).as_millis() as u64,
         encryption: shared.encryption.into(),
         disk_full: shared.raft.own_space_is_low(),
         ..shared.raft.leader_reply()

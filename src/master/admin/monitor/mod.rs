@@ -23,7 +23,7 @@ use mooseng_core::posix::Feature;
 use mooseng_core::seam::{self, Mono, Mutex};
 use mooseng_namespace::tables::{Counters, Events, Masters, Samples, Servers};
 use mooseng_tables::{Read, TableError, View};
-use outages::Outages;
+use outages::{Leadership, Outages};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,8 +59,8 @@ impl Monitor {
     }
 
     /// For how long this master has known no leader, if that has ended and no event records it yet.
-    pub(crate) fn unrecorded_outage(&self) -> Duration {
-        self.outages.lock().unrecorded_length()
+    pub(crate) fn unrecorded_outage(&self, tables: impl FnOnce() -> View) -> Duration {
+        self.outages.lock().reported_length(tables)
     }
 
     /// Records something that has no end, such as an administrator's command.
@@ -146,10 +146,10 @@ struct Watcher {
     sampled: Option<(Mono, pb::Load)>,
     /// Number of checks in a row at which this master has known no leader.
     unheard: u64,
-    /// When the last check began.
-    checked: Option<Mono>,
-    /// Number of further checks at which this leader accepts the report of an outage.
-    outage_checks: u32,
+    /// The term of the last leader that this master has known at a check.
+    heard_term: Term,
+    /// Whether an event of this term tells of the last time without a leader.
+    told_outage: bool,
     /// Whether the log tells that this master is no member any more.
     told_removal: bool,
 }
@@ -162,8 +162,8 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let checking = async {
         let mut watcher = Watcher::default();
         loop {
-            await_check(&shared).await;
-            if let Err(failure) = watcher.check(&shared).await {
+            let paused_since = await_check(&shared).await;
+            if let Err(failure) = watcher.check(&shared, paused_since).await {
                 tracing::debug!("the cluster was not checked: {}", failure.message);
             }
         }
@@ -172,8 +172,9 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 }
 
 /// Waits for the next check. A master that ends an outage as the leader checks at once, because it may be
-/// the only one that knows of the outage.
-async fn await_check(shared: &Shared) {
+/// the only one that knows of the outage. Returns when the wait began if the process was paused in it.
+async fn await_check(shared: &Shared) -> Option<Mono> {
+    let began = seam::now();
     let is_in_outage = shared.monitor.outages.lock().is_ongoing();
     let leads_again = async {
         if !guard!(OUTAGE_WAITS_FOR_CHECK, is_in_outage) {
@@ -188,23 +189,25 @@ async fn await_check(shared: &Shared) {
         }
     };
     _ = tokio::time::timeout(shared.limits.check_period, leads_again).await;
+
+    let longest = shared.limits.check_period + shared.limits.server_suspect;
+    (seam::now().since(began) > longest).then_some(began)
 }
 
 impl Watcher {
-    async fn check(&mut self, shared: &Shared) -> Result<(), Failure> {
+    async fn check(&mut self, shared: &Shared, paused_since: Option<Mono>) -> Result<(), Failure> {
         let monitor = &shared.monitor;
         let patience = shared.limits.server_suspect;
-        let previous = self.checked.replace(seam::now());
-        // The other masters may have missed this leader while its process was stopped.
-        if previous.is_some_and(|at| seam::now().since(at) > shared.limits.check_period + patience)
-        {
-            self.outage_checks = outages::ACCEPTED_CHECKS;
+        // The followers do not report the pause of a leader that has kept its term.
+        let still_leads = shared.raft.is_leader() && shared.raft.term() == self.heard_term;
+        if let Some(since) = paused_since.filter(|_| still_leads) {
+            self.begin_outage(shared, since)?;
         }
 
-        let forgotten =
-            monitor.outages.lock().forget_recorded(shared.raft.term(), &shared.raft.view());
-        forgotten.map_err(shared.stops())?;
-
+        // For a moment after a handover, the old and the new leader both seem to be unheard.
+        if shared.raft.is_unheard_for(patience) && self.unheard == 0 {
+            tokio::time::sleep(shared.limits.election_max).await;
+        }
         if shared.raft.is_unheard_for(patience) {
             let status = status::own(shared, "no leader is known").await;
             if let Err(failure) = &status {
@@ -214,8 +217,7 @@ impl Watcher {
                 }
             }
             let status = Arc::new(status?);
-            let begun = monitor.outages.lock().begin(seam::now() - patience, &shared.raft.view());
-            begun.map_err(shared.stops())?;
+            self.begin_outage(shared, seam::now() - patience)?;
             self.unheard += 1;
             if self.unheard == UNHEARD_CHECKS {
                 status.problems.first().inspect(|problem| log(EventKind::Began, problem));
@@ -223,13 +225,8 @@ impl Watcher {
             *monitor.latest.lock() = Some(status);
             return Ok(());
         }
-        if shared.raft.leader().is_some() && monitor.outages.lock().end(shared.raft.term()) {
-            tracing::info!("the masters have a leader again");
-            self.unheard = 0;
-            // A leader keeps its term if the other masters were down.
-            if guard!(SECOND_OUTAGE_IN_TERM_UNTOLD, true) {
-                self.outage_checks = outages::ACCEPTED_CHECKS;
-            }
+        if shared.raft.leader().is_some() {
+            self.review_outages(shared)?;
         }
         if !shared.raft.is_leader_ready() {
             *monitor.latest.lock() = None;
@@ -243,22 +240,42 @@ impl Watcher {
         self.commit(shared, &status).await
     }
 
-    /// Records that a master was without a leader, once for each gap in this master's leadership.
-    fn tell_outage(&mut self, shared: &Shared, status: &pb::StatusReply) {
-        if guard!(LONE_MASTER_REPORTS_OUTAGE, self.outage_checks == 0) {
-            return;
-        }
+    fn begin_outage(&self, shared: &Shared, since: Mono) -> Result<(), Failure> {
+        let view = shared.raft.view();
+        let begun = shared.monitor.outages.lock().begin(since, self.heard_term, &view);
+        Ok(begun.map_err(shared.stops())?)
+    }
 
-        self.outage_checks = self.outage_checks.saturating_sub(1);
+    /// Must be called at each check that finds a leader.
+    fn review_outages(&mut self, shared: &Shared) -> Result<(), Failure> {
+        let leader = Leadership { term: shared.raft.term(), is_own: shared.raft.is_leader() };
+        let view = shared.raft.view();
+        self.heard_term = leader.term;
+
+        let mut outages = shared.monitor.outages.lock();
+        if outages.end() {
+            tracing::info!("the masters have a leader again");
+            self.unheard = 0;
+            // A leader keeps its term if the other masters were down.
+            if guard!(SECOND_OUTAGE_IN_TERM_UNTOLD, true) {
+                self.told_outage = false;
+            }
+        }
+        Ok(outages.review(leader, &view).map_err(shared.stops())?)
+    }
+
+    /// Records that a master was without a leader, once for each term and each outage of this master.
+    fn tell_outage(&mut self, shared: &Shared, status: &pb::StatusReply) {
         let longest = status.masters.iter().max_by_key(|master| master.leaderless_ms);
-        if let Some(master) = longest.filter(|master| master.leaderless_ms > 0) {
+        if let Some(master) = longest.filter(|master| master.leaderless_ms > 0 && !self.told_outage)
+        {
             let node = master.node;
             let time = checks::span(master.leaderless_ms);
             let text = format!(
                 "the cluster has a leader again; master m{node} had no leader for about {time}"
             );
-            shared.monitor.happened(outages::CHECK, Severity::Critical, &text);
-            self.outage_checks = 0;
+            shared.monitor.happened(outages::NO_LEADER, Severity::Critical, &text);
+            self.told_outage = true;
         }
     }
 
@@ -267,8 +284,7 @@ impl Watcher {
         let node = shared.raft.node();
         let term = shared.raft.term();
         if self.term != term {
-            let outage_checks = outages::ACCEPTED_CHECKS;
-            *self = Watcher { term, outage_checks, checked: self.checked, ..Watcher::default() };
+            *self = Watcher { term, heard_term: term, ..Watcher::default() };
             let view = shared.raft.view();
             for row in events(shared, &view)?.events {
                 self.open.record(row.kind(), &row.problem.clone().unwrap_or_default());
@@ -283,10 +299,11 @@ impl Watcher {
                     "the cluster has a leader again; no leader recorded statistics for about {}",
                     checks::span(gap_ms)
                 );
-                shared.monitor.happened(outages::CHECK, Severity::Critical, &text);
+                shared.monitor.happened(outages::NO_LEADER, Severity::Critical, &text);
+                self.told_outage = true;
             }
             shared.monitor.happened(
-                "new_leader",
+                outages::NEW_LEADER,
                 Severity::Note,
                 &format!("master {node} became the leader in term {}", term.get()),
             );

@@ -2,79 +2,90 @@
 //!
 //! No event can be committed in such a period. The next leader may have been down meanwhile, and may
 //! lose its leadership before its first check. So each master reports its own outage to every leader,
-//! until it finds the event in its tables.
+//! until it finds the event in its tables. A follower that finds its leader unchanged was only cut off
+//! by itself, and reports nothing.
 
 use mooseng_core::guard;
 use mooseng_core::ids::Term;
-use mooseng_core::pb::EventRow;
 use mooseng_core::seam::{self, Mono};
 use mooseng_namespace::tables::{Counters, Events};
-use mooseng_tables::{Read, TableError};
+use mooseng_tables::{Read, TableError, View};
 use std::time::Duration;
 
 /// The check that an outage's event belongs to.
-pub(super) const CHECK: &str = "no_leader";
-/// A leader accepts the masters' reports at this many checks after a gap in its leadership. A later
-/// report comes from a master that was cut off by itself.
-pub(super) const ACCEPTED_CHECKS: u32 = 4;
-/// A master gives its report up after this many checks under one leader.
-const REPORTED_CHECKS: u32 = ACCEPTED_CHECKS * 2;
+pub(super) const NO_LEADER: &str = "no_leader";
+/// The same for the first event of a leader. A leader that restarts may keep its term.
+pub(super) const NEW_LEADER: &str = "new_leader";
+/// A leader that has restarted commits that event before a follower has made this many checks.
+const CHECKS_UNTIL_DISMISSED: u32 = 3;
+
+/// What a master knows of its leader at a check.
+#[derive(Clone, Copy)]
+pub(super) struct Leadership {
+    pub term: Term,
+    /// This master is the leader.
+    pub is_own: bool,
+}
 
 /// The periods in which one master has known no leader.
 #[derive(Default)]
 pub(super) struct Outages {
-    ongoing: Option<Ongoing>,
+    ongoing: Option<Beginning>,
     unrecorded: Option<Unrecorded>,
 }
 
-struct Ongoing {
-    since: Mono,
+#[derive(Clone, Copy)]
+struct Beginning {
+    at: Mono,
+    /// The term of the last leader before the outage.
+    term: Term,
     /// An event about this outage has at least this number.
     first_event: u64,
 }
 
 /// An outage that has ended.
 struct Unrecorded {
+    began: Beginning,
     length: Duration,
-    first_event: u64,
-    /// The term of the latest leader, and the number of this master's checks under that leader.
-    term: Term,
+    /// Whether the cluster is known to have lacked a leader, and not only this master.
+    is_confirmed: bool,
+    /// Number of checks since the outage.
     checks: u32,
 }
 
 impl Outages {
-    /// Records that this master has known no leader since this time, or longer.
-    pub fn begin(&mut self, since: Mono, tables: &impl Read) -> Result<(), TableError> {
+    /// Records that this master has not heard the leader of this term since this time, or longer.
+    pub fn begin(&mut self, at: Mono, term: Term, tables: &impl Read) -> Result<(), TableError> {
         if self.ongoing.is_none() {
             let first_event = tables.get::<Counters>(&0)?.unwrap_or_default().events;
-            self.ongoing = Some(Ongoing { since, first_event });
+            self.ongoing = Some(Beginning { at, term, first_event });
         }
         Ok(())
     }
 
-    /// Records that this master knows a leader of this term. Returns whether that ends an outage.
-    pub fn end(&mut self, term: Term) -> bool {
-        let Some(Ongoing { since, first_event }) = self.ongoing.take() else { return false };
+    /// Records that this master knows a leader. Returns whether that ends an outage.
+    pub fn end(&mut self) -> bool {
+        let Some(began) = self.ongoing.take() else { return false };
 
-        let length = seam::now().since(since).max(self.unrecorded_length());
-        self.unrecorded = Some(Unrecorded { length, first_event, term, checks: 0 });
+        let earlier = self.confirmed().map_or(Duration::ZERO, |outage| outage.length);
+        let length = seam::now().since(began.at).max(earlier);
+        let is_confirmed = !earlier.is_zero();
+        self.unrecorded = Some(Unrecorded { began, length, is_confirmed, checks: 0 });
         true
     }
 
-    /// Forgets an outage that an event records, or that the leader of this term has ignored. Must be
-    /// called at each check.
-    pub fn forget_recorded(&mut self, term: Term, tables: &impl Read) -> Result<(), TableError> {
+    /// Confirms or forgets the last outage. Must be called at each check that finds a leader.
+    pub fn review(&mut self, leader: Leadership, tables: &impl Read) -> Result<(), TableError> {
         let Some(outage) = &mut self.unrecorded else { return Ok(()) };
+        let first_event = outage.began.first_event;
 
-        let is_given_up = if outage.term == term {
-            outage.checks += u32::from(self.ongoing.is_none());
-            outage.checks > REPORTED_CHECKS
-        } else {
-            outage.term = term;
-            outage.checks = 0;
-            !guard!(OUTAGE_REPORTED_ONCE, true)
-        };
-        if is_given_up || has_outage_event(tables, outage.first_event)? {
+        let is_new_leader =
+            leader.term != outage.began.term || has_event(tables, NEW_LEADER, first_event)?;
+        outage.is_confirmed |= leader.is_own || !guard!(LONE_MASTER_REPORTS_OUTAGE, !is_new_leader);
+        outage.checks += 1;
+
+        let is_dismissed = !outage.is_confirmed && outage.checks >= CHECKS_UNTIL_DISMISSED;
+        if is_dismissed || has_event(tables, NO_LEADER, first_event)? {
             self.unrecorded = None;
         }
         Ok(())
@@ -85,16 +96,24 @@ impl Outages {
         self.ongoing.is_some()
     }
 
-    /// The length of the longest outage that has ended, and that no event records yet.
-    pub fn unrecorded_length(&self) -> Duration {
-        self.unrecorded.as_ref().map_or(Duration::ZERO, |outage| outage.length)
+    /// The length of the longest confirmed outage that no event records yet. This reads the tables, because
+    /// another leader may ask before this master's next check.
+    pub fn reported_length(&self, tables: impl FnOnce() -> View) -> Duration {
+        // The next check reports an error of the tables.
+        let is_unrecorded = |outage: &&Unrecorded| {
+            has_event(&tables(), NO_LEADER, outage.began.first_event).is_ok_and(|has| !has)
+        };
+        self.confirmed().filter(is_unrecorded).map_or(Duration::ZERO, |outage| outage.length)
+    }
+
+    fn confirmed(&self) -> Option<&Unrecorded> {
+        self.unrecorded.as_ref().filter(|outage| outage.is_confirmed)
     }
 }
 
-fn has_outage_event(tables: &impl Read, first_event: u64) -> Result<bool, TableError> {
-    let is_outage = |event: EventRow| event.problem.is_some_and(|problem| problem.check == CHECK);
+fn has_event(tables: &impl Read, check: &str, first_event: u64) -> Result<bool, TableError> {
     for row in tables.range::<Events>(&first_event, None) {
-        if is_outage(row?.1) {
+        if row?.1.problem.is_some_and(|problem| problem.check == check) {
             return Ok(true);
         }
     }

@@ -22,8 +22,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a draining server that the leader has not heard yet is shown without replicas";
     SILENT_SERVER_COUNTS_AS_READABLE in [honest_status 6]:
         "files on silent servers are not listed as unreadable";
-    OUTAGE_REPORTED_ONCE in [outage_events 24]:
-        "no event records an outage if the first leader after it does not last";
     SECOND_OUTAGE_IN_TERM_UNTOLD in [outage_events 4]:
         "no event records the second outage in one term";
     OUTAGE_WAITS_FOR_CHECK in [outage_events 8]:

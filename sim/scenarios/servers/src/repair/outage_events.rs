@@ -1,5 +1,6 @@
 //! One follower is cut off. Then the masters lose their quorum again and again: under one leader, with
-//! leaders that hand over at once afterwards, and with a next leader that dies within a second.
+//! leaders that hand over at once afterwards, with a next leader that dies within a second, and with a
+//! witness that is cut off when the others return.
 //!
 //! Checked (O21): an event records each outage and nothing else, and the events stop. Not checked: their
 //! texts.
@@ -32,6 +33,13 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
+/// What follows when the leader and a follower have restarted.
+enum Aftermath {
+    Handovers,
+    LeaderDies,
+    WitnessIsLate,
+}
+
 async fn run(seed: u64) {
     let calm = CalmDay::new(seed).masters(3).production_limits().clocks_off_ms(0);
     let options = calm.latency_us(200, 500).options();
@@ -42,7 +50,9 @@ async fn run(seed: u64) {
     silence(&day.world, &day.followers()[0]);
     sleep(OUTAGE).await;
     day.world.no_holes();
-    sleep(RECORDED_WITHIN).await;
+    sleep(OUTAGE).await;
+    day.hand_over(&day.followers()[0]).await;
+    sleep(OUTAGE).await;
     if outage_events(&day) > 0 {
         violation(
             Oracle::Monitoring,
@@ -56,20 +66,21 @@ async fn run(seed: u64) {
         check_recorded(&day, before).await;
     }
 
-    // The masters' checks have no common rhythm, so a leader may record the outage before it hands over.
-    for _ in 0..4 {
+    for aftermath in [Aftermath::Handovers, Aftermath::LeaderDies, Aftermath::WitnessIsLate] {
         let before = outage_events(&day);
-        let absent = [day.leader().await, day.followers().swap_remove(0)];
+        let [witness, follower] = day.followers().try_into().expect("there are two followers");
+        let absent = [day.leader().await, follower];
         suffer_outage(&day, &absent).await;
-        replace_next_leader(&day).await;
-        check_recorded(&day, before).await;
-    }
 
-    for _ in 0..2 {
-        let before = outage_events(&day);
-        let absent = [day.leader().await, day.followers().swap_remove(0)];
-        suffer_outage(&day, &absent).await;
-        kill_next_leader(&day).await;
+        match aftermath {
+            Aftermath::Handovers => replace_next_leaders(&day).await,
+            Aftermath::LeaderDies => kill_next_leader(&day).await,
+            Aftermath::WitnessIsLate => {
+                silence(&day.world, &witness);
+                sleep(RECORDED_WITHIN).await;
+                day.world.no_holes();
+            }
+        }
         check_recorded(&day, before).await;
     }
 
@@ -83,13 +94,15 @@ async fn run(seed: u64) {
 
 async fn suffer_outage(day: &Day, absent: &[String]) {
     absent.iter().for_each(|name| day.world.kill(name));
-    sleep(OUTAGE).await;
+    // The outage ends at any time between two checks.
+    let period_ms = day.world.limits().check_period.as_millis() as u64;
+    sleep(OUTAGE + Duration::from_millis(day.world.rng("outage").below(period_ms))).await;
     day.restart(absent).await;
 }
 
 /// Hands the leadership on for some seconds, so that no master leads at two checks in a row.
-async fn replace_next_leader(day: &Day) {
-    for _ in 0..500 {
+async fn replace_next_leaders(day: &Day) {
+    for _ in 0..200 {
         sleep(LOOKS_EVERY).await;
         let Some(name) = day.cluster.leader_name(&day.world) else { continue };
         let successor = day.followers().iter().find_map(|it| day.cluster.get(it));
@@ -102,7 +115,7 @@ async fn replace_next_leader(day: &Day) {
 
 /// Restarts the next leader before its regular check is likely to have come.
 async fn kill_next_leader(day: &Day) {
-    const LEADS_FOR: Duration = Duration::from_millis(500);
+    const LEADS_FOR: Duration = Duration::from_millis(300);
 
     // A master that restarts as the leader may be deposed at once.
     let mut leader = None;
