@@ -19,6 +19,11 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use tokio::sync::Semaphore;
+
+/// Most threads that wait for the locks of inodes. The requests that hold these locks need threads of the
+/// same pool, which has 512.
+const LOCK_WAITERS_MAX: usize = 256;
 
 /// The means to reach the kernel of one mount.
 pub(crate) struct Link {
@@ -35,12 +40,14 @@ pub(crate) struct KernelNotifier {
     /// can guess it.
     secret: String,
     has_warned: Arc<AtomicBool>,
+    lock_waiters: Arc<Semaphore>,
 }
 
 impl KernelNotifier {
     pub(crate) fn new() -> KernelNotifier {
         let secret = format!(".mooseng-size-{}-", seam::rng::random_uuid());
-        KernelNotifier { link: OnceLock::new(), secret, has_warned: Arc::default() }
+        let lock_waiters = Arc::new(Semaphore::new(LOCK_WAITERS_MAX));
+        KernelNotifier { link: OnceLock::new(), secret, has_warned: Arc::default(), lock_waiters }
     }
 
     /// The file that this name leads to, if [`KernelCache::probe_size`] has made it.
@@ -133,13 +140,24 @@ impl KernelCache for KernelNotifier {
             // No directory has this name, and the kernel takes the lock before it finds that out.
             names.push((Bytes::from_static(b"/"), NameChange::Gone));
         }
-        self.call(dir, "invalidate a name", move |link, parent| {
+        let dropping = self.call(dir, "invalidate a name", move |link, parent| {
             let drops = names.iter().map(|(name, change)| match change {
                 NameChange::Gone => link.notifier.inval_entry(parent, OsStr::from_bytes(name)),
                 NameChange::Expired => link.notifier.expire_entry(parent, OsStr::from_bytes(name)),
             });
             // One failure must not keep the other names.
             drops.collect::<Vec<_>>().into_iter().collect()
+        });
+
+        let lock_waiters = self.lock_waiters.clone();
+        Box::pin(async move {
+            let permit = lock_waiters.acquire_owned().await;
+            // The thread goes on waiting if the caller gives up, so a task keeps the permit.
+            _ = seam::spawn(async move {
+                dropping.await;
+                drop(permit);
+            })
+            .await;
         })
     }
 }

@@ -31,8 +31,6 @@ const FIRST_STAND_IN: u64 = 1 << 62;
 const RENAME_TTL: Duration = Duration::from_secs(60);
 /// A first attempt waits so long for an expiry. It often holds the lock itself, and can be repeated.
 const FIRST_WAIT: Duration = Duration::from_millis(10);
-/// The wait for a directory's lock after unknown names have run out.
-const UNKNOWN_NAME_WAIT: Duration = Duration::from_millis(100);
 /// The wait of a second attempt.
 const LAST_WAIT: Duration = Duration::from_millis(500);
 /// Longest time for which the expiry of an inode's surplus names goes on. The next one takes the rest.
@@ -103,7 +101,7 @@ impl Frontend {
                 let is_last = self.callers.fails_by_stand_in(call, attr.kind());
                 let mut wait = if is_last { LAST_WAIT } else { FIRST_WAIT };
                 if let Some(unknown) = self.unknown_names.get().filter(|_| has_unknown_name) {
-                    wait = wait.max(UNKNOWN_NAME_WAIT) + unknown.time_left();
+                    wait += unknown.patience(call.ino);
                 }
                 timeout(wait, is_safe).await.err()?;
             }

@@ -12,23 +12,33 @@ use super::{Frontend, KernelCache};
 use futures_util::future::select;
 use futures_util::{FutureExt, StreamExt, stream};
 use mooseng_core::ids::InodeId;
-use mooseng_core::seam::{Mono, now};
+use mooseng_core::seam::{Mono, Mutex, now};
 use mooseng_core::{guard, shrunk};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 /// Most directories whose locks are awaited at the same time. Each needs a thread.
 const LOCKS_AT_ONCE: usize = 4;
+/// How long a lookup waits for a directory's lock after the names have run out.
+const HOLDER_WAIT: Duration = Duration::from_millis(100);
+/// The same if an earlier lookup waits too. That one probably holds the lock, and so gets its stand-in
+/// first: one for a revalidation would make the kernel drop a name that is right.
+const NEIGHBOUR_WAIT: Duration = Duration::from_millis(700);
 
 /// The files whose names the kernel may use although this process does not know them.
 pub(super) struct UnknownNames {
     /// When the names have run out.
     until: Mono,
     doubts: watch::Sender<Doubts>,
+    /// The lookups of one directory share a thread. The value is the number of the last wait for the lock.
+    lock_waits: Mutex<BTreeMap<InodeId, Weak<tokio::sync::Mutex<u64>>>>,
+    /// Number of such waits that have begun.
+    waits_begun: AtomicU64,
     cache: Arc<dyn KernelCache>,
 }
 
@@ -69,12 +79,32 @@ impl UnknownNames {
 
     /// Returns when the mount has had the lock of a directory, so no lookup that still waits holds it.
     async fn pass_lock(&self, dir: InodeId) {
-        self.cache.drop_names(dir, Vec::new()).await;
-        self.note_lock(dir);
+        let begun_before = self.waits_begun.load(SeqCst);
+        let shared = {
+            let mut waits = self.lock_waits.lock();
+            let shared = waits.get(&dir).and_then(Weak::upgrade).unwrap_or_default();
+            waits.insert(dir, Arc::downgrade(&shared));
+            shared
+        };
+
+        // A wait that was under way may have had the lock before this lookup's call took it.
+        let mut last_wait = shared.lock().await;
+        if *last_wait <= begun_before {
+            let number = self.waits_begun.fetch_add(1, SeqCst) + 1;
+            self.cache.drop_names(dir, Vec::new()).await;
+            *last_wait = number;
+            self.note_lock(dir);
+        }
     }
 
-    /// The time until the names have run out.
-    pub fn time_left(&self) -> Duration {
+    /// How long a new lookup in this directory waits for the lock.
+    pub fn patience(&self, dir: InodeId) -> Duration {
+        let left = self.time_left();
+        let is_awaited = self.lock_waits.lock().get(&dir).is_some_and(|it| it.strong_count() > 0);
+        left + if is_awaited && !left.is_zero() { NEIGHBOUR_WAIT } else { HOLDER_WAIT }
+    }
+
+    fn time_left(&self) -> Duration {
         now().until(self.until)
     }
 
@@ -86,6 +116,7 @@ impl UnknownNames {
             .for_each_concurrent(shrunk!(LOCKS_AT_ONCE), |dir| self.pass_lock(dir))
             .await;
         self.doubts.send_modify(|doubts| doubts.files.clear());
+        self.lock_waits.lock().clear();
     }
 
     /// Returns when no rename can hold an unknown name.
@@ -111,6 +142,8 @@ impl Frontend {
             Arc::new(UnknownNames {
                 until: now() + names_last,
                 doubts: watch::Sender::new(Doubts { files, dirs: BTreeSet::new() }),
+                lock_waits: Mutex::default(),
+                waits_begun: AtomicU64::new(0),
                 cache: self.cache.clone(),
             })
         });
