@@ -231,7 +231,7 @@ impl Program {
             return self.close_kept(at).await;
         }
         if self.rng.hit(self.mount.shared.work.loads) {
-            return self.load(fd, node).await;
+            return self.load(self.kept[at]).await;
         }
         let began_ns = trace::now_ns();
         let sight = self.mount.sights.now();
@@ -269,7 +269,8 @@ impl Program {
     }
 
     /// Reads a byte through a mapping.
-    async fn load(&mut self, fd: Fd, node: Node) {
+    async fn load(&mut self, kept: Kept) {
+        let Kept { fd, node, .. } = kept;
         let mount = &self.mount;
         let block = self.rng.below(BLOCKS);
         let began_ns = trace::now_ns();
@@ -289,6 +290,8 @@ impl Program {
                 let content = Some(Content::Bytes { off, len: 1, found: vec![byte] });
                 tree.judge(node, sight, &Seen { attr: None, content })
             }
+            // The file may have been removed while the load waited for the masters.
+            Err(_) if self.is_lost(kept, &tree) => Ok(()),
             Err(errno) => Err(format!("{errno:?}")),
         };
         self.enforce(&what, outcome.err(), verdict);
