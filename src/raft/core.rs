@@ -18,7 +18,7 @@ use super::space::{Space, SpaceNeeds, SpaceState};
 use super::types::{Members, Raft};
 use mooseng_core::ids::{LogIndex, NodeId, Term, Uuid};
 use mooseng_core::limits::Limits;
-use mooseng_core::seam::Disk;
+use mooseng_core::seam::{self, Disk};
 use mooseng_core::{fault, guard, mark, pb};
 use mooseng_tables::TableError;
 use mooseng_wire::Pool;
@@ -32,6 +32,9 @@ use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
 /// Longest wait for the outcome of a proposal. After it the client sends the operations again under
 /// the same numbers.
 pub const PROPOSE_DEADLINE: Duration = Duration::from_secs(10);
+
+/// Heartbeats after which a checkpoint is tried although the disk might have no room for it.
+const BLOCKED_CHECKPOINT_BEATS: u32 = 50;
 
 /// Called once when the node has failed, with one line that says why.
 pub type FatalHook = Arc<dyn Fn(&str) + Send + Sync>;
@@ -291,6 +294,7 @@ pub async fn measure(core: Arc<Core>) {
 pub async fn maintain(core: Arc<Core>, mut space: Space) {
     let mut bytes_at_checkpoint = 0;
     let mut rounds_without_space = 0u32;
+    let mut blocked_since = None;
     space.update(core.needs()).await;
     loop {
         tokio::select! {
@@ -319,16 +323,26 @@ pub async fn maintain(core: Arc<Core>, mut space: Space) {
         // not grow.
         let overlay = core.shared.overlay_bytes();
         let log_is_long = since >= log_bytes_max || log_is_low && (since > 0 || overlay > 0);
+
+        // The size of a checkpoint is estimated for the worst case, so one that seems too large is
+        // tried in the end. Until then, further removals may make it smaller.
+        let is_blocked = guard!(BLOCKED_CHECKPOINT_IS_NEVER_TRIED, core.space.blocks_checkpoint());
+        blocked_since = is_blocked.then(|| blocked_since.unwrap_or_else(seam::now));
+        let patience = core.limits.heartbeat * BLOCKED_CHECKPOINT_BEATS;
+        let is_overdue = blocked_since.is_some_and(|since| seam::now().since(since) >= patience);
         // With a full overlay proposals wait, so the log would never become long.
-        let is_stuck =
-            guard!(FULL_OVERLAY_WAITS_FOR_SPACE, overlay >= core.limits.overlay_bytes_max);
-        core.shared.pressed.store(low && (log_is_long || is_stuck), Ordering::Relaxed);
+        let is_stuck = overlay >= core.limits.overlay_bytes_max || is_overdue;
+        let is_pressed = low && (log_is_long || guard!(FULL_OVERLAY_WAITS_FOR_SPACE, is_stuck));
+        core.shared.pressed.store(is_pressed, Ordering::Relaxed);
 
         let due = log_is_long
             || overlay >= core.limits.overlay_bytes_checkpoint
             || core.is_checkpoint_urgent();
         if (due || fault!("raft: checkpoint early")) && !core.shared.integrity.is_frozen() {
-            bytes_at_checkpoint = bytes;
+            // A blocked checkpoint does not begin, and the log goes on growing.
+            if is_pressed || !is_blocked {
+                bytes_at_checkpoint = bytes;
+            }
             let _ = core.raft.trigger().snapshot().await;
         }
         purge::purge(&core).await;

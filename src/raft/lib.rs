@@ -225,6 +225,7 @@ impl RaftNode {
         start::check_present(&config)?;
         let work = DiskWork::default();
         let space = Space::new(config.disk.clone(), &config.limits, work.clone());
+        let config = RaftConfig { disk: space.disk(), ..config };
         let mut wal = Wal::open(config.disk.clone(), &config.limits)?;
         let start::Opened { machine, checkpoint, suspicion, repaired } =
             start::open_tables(&config, &pool, &mut wal).await?;

@@ -156,6 +156,11 @@ impl Fill {
     pub(super) fn finish(self, meta: &pb::CheckpointMeta) -> Result<(), TableError> {
         let meta = meta.encode_to_vec();
         self.change(|table| table.insert(META, &*meta).map(drop))?;
+        self.commit()
+    }
+
+    /// Commits the transaction durably, with the description of the checkpoint before.
+    pub(super) fn commit(self) -> Result<(), TableError> {
         let Store { fault, blocks, .. } = &*self.store;
         self.txn.commit().map_err(|error| fault.error(error))?;
         blocks.complete_pairs().map_err(|error| fault.error(StorageError::Io(error)))

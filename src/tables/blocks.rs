@@ -152,6 +152,26 @@ impl Blocks {
         self.state.lock().written * BLOCK
     }
 
+    /// Whether this block has been written, and so takes disk space.
+    pub(super) fn is_written(&self, block: u64) -> bool {
+        self.state.lock().crcs.get(block as usize).is_some_and(|crc| *crc != 0)
+    }
+
+    /// Frees the disk space of blocks that redb does not use, given in ascending order. They count
+    /// as never written afterwards.
+    pub(super) fn punch(&self, unused: &[u64]) -> io::Result<()> {
+        for run in unused.chunk_by(|a, b| block_offset(*a) + BLOCK == block_offset(*b)) {
+            self.fault
+                .note(self.file.punch_hole(block_offset(run[0]), run.len() as u64 * BLOCK))?;
+            // The slots of a group without written blocks may have no disk space either.
+            if run.iter().any(|block| self.is_written(*block)) {
+                self.state.lock().set_crcs(run[0], &vec![0; run.len()]);
+            }
+        }
+        self.sync()?;
+        self.complete_pairs()
+    }
+
     /// Stops all writes, because another file replaces this one. Readers continue.
     pub(super) fn retire(&self) {
         self.retired.store(true, Ordering::Release);

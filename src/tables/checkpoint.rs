@@ -4,7 +4,7 @@
 //! is unused, the next checkpoint writes all rows to a new file instead, and so returns the space
 //! to the disk. If a checkpoint finds the disk full all the same, it changes nothing: reads and
 //! changes continue, and the same checkpoint is tried again. Only the log cannot be purged
-//! meanwhile.
+//! meanwhile. Before the next attempt, unused pages are returned to the disk (`reclaim`).
 //!
 //! After such an attempt the table file must be opened again. redb then no longer protects the
 //! pages that only older views read. While there are such views, for example of a snapshot that is
@@ -12,12 +12,12 @@
 //! waits until these views are dropped ([`View::is_in_the_way`]).
 
 use super::TableError;
-use super::base::{Base, Store};
+use super::base::{Base, Fill, Store};
 use super::view::{Level, View};
 use mooseng_core::limits::{BLOCK_BYTES, Limits};
 use mooseng_core::seam::Disk;
 use mooseng_core::seam::Mutex;
-use mooseng_core::{mark, maybe, pb};
+use mooseng_core::{guard, mark, maybe, pb};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -178,9 +178,14 @@ impl Files {
     /// changed row may copy one page, but no more pages are copied than the rows have. Unused pages
     /// of the file are taken first.
     pub(super) fn checkpoint_bytes(&self, changed_rows: usize, row_bytes: u64, file: u64) -> u64 {
-        let pages = (changed_rows as u64 * BLOCK_BYTES as u64).min(row_bytes * 2);
         let unused = file.saturating_sub(self.used_bytes_max(row_bytes));
-        (pages + pages / 2 + self.slack_bytes / 4).saturating_sub(unused)
+        self.copied_bytes(changed_rows, row_bytes).saturating_sub(unused)
+    }
+
+    /// Most bytes of pages that a checkpoint writes.
+    fn copied_bytes(&self, changed_rows: usize, row_bytes: u64) -> u64 {
+        let pages = (changed_rows as u64 * BLOCK_BYTES as u64).min(row_bytes * 2);
+        pages + pages / 2 + self.slack_bytes / 4
     }
 
     /// By how many bytes the rows must shrink before the file's unused pages are enough for a small
@@ -339,10 +344,45 @@ impl Checkpoint {
             older.iter().for_each(|older| older.set_in_the_way());
             return Err(self.files.io_error(io::ErrorKind::StorageFull.into()));
         }
+        if guard!(UNUSED_PAGES_KEEP_THEIR_BLOCKS, self.lacks_blocks(store)) {
+            self.reclaim()?;
+        }
+
         let store = self.files.open()?;
         base.protect(store.base()?);
         self.store = Some(store.clone());
         Ok(Some(store))
+    }
+
+    /// Whether the checkpoint counts on unused pages of the file, because the disk may have too few
+    /// free blocks.
+    fn lacks_blocks(&self, store: &Store) -> bool {
+        let Self { files, meta, .. } = self;
+        store.written_bytes() > files.used_bytes_max(meta.row_bytes)
+            && !files.has_room(files.copied_bytes(self.frozen.len(), meta.row_bytes))
+    }
+
+    /// Returns enough unused pages to the disk for this checkpoint. There must be no older readers.
+    fn reclaim(&self) -> Result<(), TableError> {
+        let store = self.files.open()?;
+        // The disk may have filled up just after the commit. Then the readers use pages that redb
+        // has freed.
+        if store.base().and_then(|durable| durable.meta())? == self.meta {
+            store.retire();
+            return Ok(());
+        }
+
+        // Only a commit frees the pages that redb has kept for earlier readers.
+        let committed = store.fill().and_then(Fill::commit);
+        store.retire();
+        drop(store);
+        if !committed.as_ref().is_err_and(TableError::is_full) {
+            committed?;
+        }
+
+        mark!("unused table pages returned to the disk");
+        let bytes = self.files.copied_bytes(self.frozen.len(), self.meta.row_bytes);
+        super::reclaim::punch_unused(&*self.files.disk, &self.files.path, bytes)
     }
 
     /// Writes all rows to a new file, which replaces the table file.

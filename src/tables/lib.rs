@@ -30,6 +30,7 @@ mod key;
 mod layout;
 mod merge;
 mod piece;
+mod reclaim;
 mod scrub;
 mod view;
 

@@ -21,8 +21,12 @@ pub const ALL: &[Regression] = regressions! {
         Mark("check of chunks waits for the trash");
     an_outage_is_recorded_although_the_next_leader_does_not_last in outage_events:
         Bug("OUTAGE_WAITS_FOR_CHECK");
-    a_checkpoint_that_finds_the_disk_full_gets_the_reserve in master_full_early:
-        Bug("FAILED_CHECKPOINT_KEEPS_RESERVE");
+    a_master_learns_that_its_disk_overstates_the_free_space in master_full_early:
+        Bug("PHANTOM_SPACE_COUNTS_AS_FREE");
+    a_master_can_write_its_pending_changes_when_it_hits_its_quota in master_quota:
+        Bug("MASTER_HOLDS_NO_HEADROOM");
+    a_checkpoint_is_tried_although_its_worst_case_does_not_fit in master_full_backlog:
+        Bug("BLOCKED_CHECKPOINT_IS_NEVER_TRIED");
     a_master_admits_its_new_key_although_the_root_is_rotated_first in lost_master_key:
         Bug("UNLISTED_MASTER_SIGNS_ITSELF");
     a_last_copy_whose_read_has_failed_is_a_source_of_repair in last_copy:

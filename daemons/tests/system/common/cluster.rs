@@ -15,6 +15,8 @@ pub struct Options {
     pub env: Vec<(String, String)>,
     /// If set, each master's data has its own file system of this size, bytes.
     pub master_disk: Option<u64>,
+    /// Whether a btrfs quota enforces that size, so that the file system reports more free space.
+    pub master_disk_is_quota: bool,
     /// If set, each chunkserver's data has its own file system of this size, bytes.
     pub chunkserver_disk: Option<u64>,
     /// The cluster has no identity, like one of version 0.1.0.
@@ -29,6 +31,7 @@ impl Options {
             chunkservers,
             env,
             master_disk: None,
+            master_disk_is_quota: false,
             chunkserver_disk: None,
             in_clear: false,
         }
@@ -97,8 +100,13 @@ impl Cluster {
         let servers = (0..self.options.chunkservers).map(|index| self.chunkserver_dir(index));
         let masters = masters.filter_map(|dir| Some((dir, self.options.master_disk?)));
         let servers = servers.filter_map(|dir| Some((dir, self.options.chunkserver_disk?)));
-        let all: Vec<_> = masters.chain(servers).collect();
-        self.images = all.iter().map(|(dir, bytes)| Image::mount(dir, *bytes)).collect();
+
+        let masters = masters.map(|(dir, bytes)| match self.options.master_disk_is_quota {
+            true => Image::with_quota(&dir, bytes).unwrap(),
+            false => Image::mount(&dir, bytes),
+        });
+        self.images =
+            masters.chain(servers.map(|(dir, bytes)| Image::mount(&dir, bytes))).collect();
     }
 
     /// Makes the started master at this address a voter.

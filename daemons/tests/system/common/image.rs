@@ -31,6 +31,29 @@ impl Image {
         Image { dir: dir.to_owned() }
     }
 
+    /// Mounts a btrfs image of 1 GiB on `dir`, of which a quota allows `quota_bytes`. The free space
+    /// that it reports ignores the quota.
+    pub fn with_quota(dir: &Path, quota_bytes: u64) -> Result<Image, String> {
+        need_root();
+        std::fs::create_dir_all(dir).unwrap();
+        let place = dir.to_string_lossy().into_owned();
+        let file = format!("{place}.img");
+        File::create(&file).unwrap().set_len(1 << 30).unwrap();
+        run("mkfs.btrfs", &["-q", "-f", &file])?;
+        run("mount", &["-o", "loop", &file, &place])?;
+
+        let image = Image { dir: dir.to_owned() };
+        run("btrfs", &["quota", "enable", &place])?;
+        run("btrfs", &["quota", "rescan", "-w", &place])?;
+        image.set_quota(quota_bytes);
+        Ok(image)
+    }
+
+    /// Changes the quota of an image that [`Image::with_quota`] has mounted.
+    pub fn set_quota(&self, bytes: u64) {
+        run("btrfs", &["qgroup", "limit", &bytes.to_string(), self.dir.to_str().unwrap()]).unwrap();
+    }
+
     /// Mounts a tmpfs with these options, such as `size=1m`.
     pub fn in_memory(dir: &Path, options: &str) -> Image {
         std::fs::create_dir_all(dir).unwrap();

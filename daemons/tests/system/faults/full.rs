@@ -3,6 +3,7 @@
 
 use crate::common;
 use crate::common::cluster::{Cluster, Mount, Options, count};
+use crate::common::image::Image;
 use crate::common::{need_fuse, noise, pause, turn, until};
 use std::fs::File;
 use std::io::{self, Write};
@@ -210,7 +211,7 @@ fn disks_without_a_free_block_lose_nothing() {
     let mount = cluster.mount("mount");
     let files: Vec<_> = (0..4).map(|number| (number, mount.path(&format!("f{number}")))).collect();
     files.iter().for_each(|(number, path)| store(path, *number, 2 * MIB).unwrap());
-    cluster.images.iter().for_each(common::image::Image::fill);
+    cluster.images.iter().for_each(Image::fill);
     assert!(fill(&mount, "g", 16, 2 * MIB).len() < 2);
     assert_up(&cluster);
     assert_files(&files, 2 * MIB);
@@ -222,7 +223,7 @@ fn disks_without_a_free_block_lose_nothing() {
     cluster.wait_until_up();
     assert_files(&files, 2 * MIB);
     std::fs::remove_file(&files[0].1).unwrap();
-    cluster.images.iter().for_each(common::image::Image::free);
+    cluster.images.iter().for_each(Image::free);
     works_again(&mount, 2 * MIB);
     assert_up(&cluster);
     assert_files(&files[1..], 2 * MIB);
@@ -295,6 +296,46 @@ fn a_full_master_returns_enospc_and_recovers() {
         let value = common::xattr(path, "user.bulk");
         assert!(value == contents(number + 1, ATTRIBUTE_BYTES), "{}: attribute", path.display());
     }
+    mount.unmount();
+}
+
+/// The free space that the master's file system reports is twenty times its quota.
+#[test]
+fn a_master_at_its_disk_quota_returns_enospc_and_recovers() {
+    let _turn = turn();
+    need_fuse();
+    let trial = common::TempDir::new("quota-trial");
+    if let Err(why) = Image::with_quota(&trial.path().join("btrfs"), MIB as u64) {
+        return mooseng_proptests::skipped(&format!("needs btrfs on a loop device: {why}"));
+    }
+
+    let mut options = small_master().limit("overlay_bytes_checkpoint", 8 * MIB as u64);
+    options.master_disk_is_quota = true;
+    let mut cluster = Cluster::start("quota", options);
+    let mount = cluster.mount("mount");
+    let mut files = fill_master(&mount);
+    assert!(files.len() > 100, "only {} small files", files.len());
+    assert_up(&cluster);
+
+    // A new process must find the quota again.
+    cluster.masters[0].take().unwrap().stop();
+    cluster.start_master(0);
+    cluster.wait_until_up();
+    assert_files(&files, 4000);
+    for (_, path) in files.drain(..) {
+        std::fs::remove_file(path).expect("unlink works on a master at its quota");
+    }
+    works_again(&mount, 4000);
+
+    let files = fill_master(&mount);
+    cluster.images[0].set_quota(512 * MIB as u64);
+    works_again(&mount, 4000);
+    for number in 0..100 {
+        let path = mount.path(&format!("more{number}"));
+        until("the master uses its raised quota", 60, || store_small(&path, number).ok());
+    }
+    assert_up(&cluster);
+    assert_files(&files, 4000);
     mount.unmount();
 }
 

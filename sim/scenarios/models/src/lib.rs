@@ -26,6 +26,7 @@ pub static SUBJECT: Subject = Subject {
         disk_model::SCENARIO,
         toy_journal::SCENARIO,
         tables_model::SCENARIO,
+        tables_model::UNUSED_PAGES,
         wal_model::SCENARIO,
         wal_model::FAULTS,
         store_model::SCENARIO,

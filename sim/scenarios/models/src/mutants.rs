@@ -12,6 +12,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "recovery cuts a damaged log as if its tail were torn";
     SEGMENT_NAME_NOT_SYNCED in [wal_model 20]:
         "a new log segment's name is not synced";
+    UNUSED_PAGES_KEEP_THEIR_BLOCKS in [tables_unused_pages 8]:
+        "on a full disk a checkpoint fails for ever, although most of the table file is unused";
     CHECKPOINT_BEFORE_FSYNC in [tables_model 6]:
         "a checkpoint is published before its fsync";
     CHUNK_FSYNC_ERROR_IGNORED in [store_model 20, damage_chaos 60]:

@@ -2,7 +2,8 @@
 //! misdirect writes and rot (O8). [`crate::components::tables`] says what is checked, and what is not.
 
 use crate::components::tables::{
-    bad_disk, crash_everywhere, full_everywhere, full_for_long, read_for_long,
+    bad_disk, crash_everywhere, full_everywhere, full_for_long, full_with_unused_pages,
+    read_for_long,
 };
 use mooseng_core::marks;
 use mooseng_sim_world::failure::{Oracle, violation};
@@ -30,6 +31,22 @@ pub const SCENARIO: Scenario = Scenario {
     ],
     run: |seed| Box::pin(run(seed)),
 };
+
+pub const UNUSED_PAGES: Scenario = Scenario {
+    name: "tables_unused_pages",
+    about: "checkpoints on a full disk need the unused pages of the table file",
+    seeds: 8,
+    must_count: &[RECLAIMED],
+    run: |seed| Box::pin(run_with_unused_pages(seed)),
+    ..SCENARIO
+};
+
+const RECLAIMED: &str = "unused table pages returned to the disk";
+
+async fn run_with_unused_pages(seed: u64) {
+    full_with_unused_pages(seed).unwrap_or_else(|error| violation(Oracle::ComponentModel, error));
+    stats::add(RECLAIMED, marks::hits().get(RECLAIMED).copied().unwrap_or(0));
+}
 
 async fn run(seed: u64) {
     let report =

@@ -177,6 +177,12 @@ impl CalmDay {
         self
     }
 
+    /// Whether a master's checkpoint can be larger than its reserve.
+    pub fn large_checkpoints(mut self, are_large: bool) -> CalmDay {
+        self.options.large_checkpoints = are_large;
+        self
+    }
+
     /// The options, for a scenario that changes others of them or begins by itself.
     pub fn options(self) -> Options {
         self.options

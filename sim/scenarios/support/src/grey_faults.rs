@@ -413,11 +413,18 @@ impl Witness {
         }
     }
 
-    /// O7: makes files until the disks of these masters are full. That must end in ENOSPC, and files
-    /// can be removed then.
+    /// O7: makes files until these masters have filled their disks or their disk quotas. That must
+    /// end in ENOSPC, and files can be removed then.
     pub async fn fill_and_free(&self, masters: &[String]) {
         let disks = Vec::from_iter(masters.iter().map(|name| self.world.disks(name)[0].clone()));
-        disks.iter().for_each(|disk| disk.leave_free(ROOM_BYTES, RESERVE));
+        let mut rng = self.world.rng("disk quotas");
+        for disk in &disks {
+            if rng.chance(1, 2) {
+                disk.leave_quota(ROOM_BYTES, RESERVE);
+            } else {
+                disk.leave_free(ROOM_BYTES, RESERVE);
+            }
+        }
 
         let mut made = 0;
         loop {
@@ -446,7 +453,10 @@ impl Witness {
         if timeout(SERVED, self.run(|client| remove(client, 0..some))).await.is_err() {
             stuck(Oracle::Availability, "beside full masters no file can be removed");
         }
-        disks.iter().for_each(|disk| disk.relieve());
+        for disk in &disks {
+            disk.relieve();
+            disk.lift_quota();
+        }
         self.is_served(SERVED, "after the masters' disks have grown").await;
         self.run(|client| remove(client, some..made + 1)).await;
     }

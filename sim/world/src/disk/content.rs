@@ -136,6 +136,9 @@ impl Content {
         let new = len as usize;
         if new < old {
             self.keep_versions(new, old);
+        }
+        // Truncating to the same length frees the blocks that were reserved beyond it.
+        if new <= old {
             self.blocks.split_off(&len.div_ceil(BLOCK));
         }
         self.written.resize(new, 0);

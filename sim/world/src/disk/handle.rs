@@ -322,7 +322,8 @@ impl OpenFile {
 
     /// Whether the disk has space for the range `[offset, offset + len)` of this file.
     fn fits(&self, state: &mut State, offset: u64, len: u64) -> bool {
-        let free = state.free();
+        let within_quota = state.quota.map_or(u64::MAX, |quota| quota.saturating_sub(state.used()));
+        let free = state.free().min(within_quota);
         let needed = state.content(self.number).to_allocate(offset, len);
         if needed > 0 && state.outrun(Of::File(self.number)) {
             return false;

@@ -70,6 +70,8 @@ struct State {
     taken: u64,
     /// Space that the filesystem shows as free but cannot allocate, bytes.
     overstated: u64,
+    /// The most bytes that the disk's files may use. The reported free space ignores this limit.
+    quota: Option<u64>,
     observer: Option<Observer>,
     recent: Recent,
 }
@@ -130,6 +132,7 @@ impl SimDisk {
             slow_until_ns: 0,
             taken: 0,
             overstated: 0,
+            quota: None,
             observer: None,
             recent: Recent::default(),
         };
@@ -319,13 +322,21 @@ impl SimDisk {
     }
 
     /// Another program takes all space except this many bytes, until [`SimDisk::relieve`]. The
-    /// space that `file` holds counts as part of these bytes.
+    /// space that `file` and unlinked files hold counts as part of these bytes.
     pub fn leave_free(&self, bytes: u64, file: &str) {
         let mut state = self.state();
-        let number = state.file_at(file).ok();
-        let held = number.map_or(0, |number| state.content(number).allocated());
-        let others = state.used() - held;
-        state.taken = state.capacity.saturating_sub(others + bytes);
+        state.taken = state.capacity.saturating_sub(state.used_beside(file) + bytes);
+    }
+
+    /// As [`SimDisk::leave_free`], but by a quota, which the reported free space does not show.
+    pub fn leave_quota(&self, bytes: u64, file: &str) {
+        let mut state = self.state();
+        state.quota = Some(state.used_beside(file) + bytes);
+    }
+
+    /// Removes the quota.
+    pub fn lift_quota(&self) {
+        self.state().quota = None;
     }
 
     /// From now on the disk shows this many more free bytes than it can allocate.
@@ -490,6 +501,14 @@ impl State {
     fn used(&self) -> u64 {
         let held = self.files.values().filter(|file| file.linked || file.open > 0);
         held.map(|file| file.content.allocated()).sum()
+    }
+
+    /// The space of all files that have a name, except `path`.
+    fn used_beside(&self, path: &str) -> u64 {
+        let excepted = self.file_at(path).ok();
+        let named =
+            self.files.iter().filter(|(number, it)| it.linked && Some(**number) != excepted);
+        named.map(|(_, file)| file.content.allocated()).sum()
     }
 
     /// Drops files that have neither a name nor a handle.

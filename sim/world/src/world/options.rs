@@ -66,6 +66,10 @@ pub struct Options {
     /// Whether the masters' overlay is full soon after a checkpoint was due.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub small_overlay: bool,
+    /// Whether the masters collect more changes for a checkpoint than their reserve can hold, as
+    /// they do with production limits.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub large_checkpoints: bool,
     /// Set if machines have processors, and disks have a speed instead of faults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub measured: Option<Measured>,
@@ -261,6 +265,7 @@ impl Options {
             successors_fail: false,
             doubts_clocks: false,
             small_overlay: false,
+            large_checkpoints: false,
             measured: None,
             trash_s: 0,
             no_shares: Rng::new(seed).fork("shares").chance(1, 4),
@@ -344,6 +349,10 @@ impl Options {
             limits.probe_period = Duration::ZERO;
         }
         limits.clock_doubt = Duration::from_secs(if self.doubts_clocks { 30 } else { 0 });
+        if self.large_checkpoints {
+            limits.overlay_bytes_checkpoint = limits.overlay_bytes_max;
+            limits.overlay_bytes_max *= 4;
+        }
         if self.small_overlay {
             limits.overlay_bytes_max = limits.overlay_bytes_checkpoint * 5 / 4;
         }

@@ -10,6 +10,7 @@
 //! | if the disk fails, rots or misdirects writes, a step fails or has the right result | injected faults |
 //! | if another program fills the disk, at any call, the checkpoint only comes later; readers continue | the model |
 //! | a long read of old rows returns these rows to its end, also if a checkpoint meets a full disk | the model |
+//! | on a full disk, checkpoints succeed while most of the file is unused, and survive a crash | the model |
 //! | a checkpoint that fails again and again leaves no files open | the disk's count of handles |
 //! | the space for pending changes does not shrink when their checkpoint begins | the space before |
 //! | tables that have opened survive the loss of any one slot of the file's own metadata | injected rot |
@@ -510,6 +511,89 @@ pub fn full_for_long(seed: u64) -> Result<(), String> {
     disk.relieve();
     drop(tables.db.finish_checkpoint(begun.write().map_err(say)?));
     compare(&tables.db.view(), &tables.model)
+}
+
+/// Writes checkpoints on a nearly full disk while most pages of the table file are unused. Each must
+/// succeed within three attempts. Further runs crash the same checkpoints at drawn calls.
+pub fn full_with_unused_pages(seed: u64) -> Result<(), String> {
+    let say = |error| format!("seed {seed}, full with unused pages: {error}");
+    let (disk, mut tables) = mostly_unused(seed).map_err(say)?;
+    let changes_before = disk.counters().changes;
+    tables.churn_on_full(seed).map_err(say)?;
+    let changes = disk.counters().changes - changes_before;
+
+    let mut rng = Rng::new(seed).fork("crashes");
+    for _ in 0..4 {
+        let (disk, mut tables) = mostly_unused(seed).map_err(say)?;
+        disk.die_after(rng.below(changes));
+        _ = tables.churn_on_full(seed);
+        let ModelledTables { db, acknowledged, attempted, .. } = tables;
+        drop(db);
+
+        let expected = Vec::from_iter([&acknowledged].into_iter().chain(&attempted));
+        disk.relieve();
+        survive(&disk.duplicate(seed), Some(Outcome::Mixed), &expected, seed).map_err(say)?;
+    }
+    Ok(())
+}
+
+/// Tables whose file has grown beside a reader, on a disk with a few free blocks. With odd seeds no
+/// commit has freed the reader's pages yet.
+fn mostly_unused(seed: u64) -> Result<(Arc<SimDisk>, ModelledTables), String> {
+    let disk = fresh(seed);
+    let mut tables = ModelledTables::open(disk.handle(1), limits(0), &[&EMPTY])?;
+    let rows = 100 + Rng::new(seed).index(200);
+    let puts = (0..rows).map(|name| Step::Put(0, name, 1500));
+    let steps = Vec::from_iter(puts.chain([Step::Checkpoint]));
+
+    // With more rounds a checkpoint would write a new file.
+    let mut readers = Vec::new();
+    while tables.db.file_bytes() < rows as u64 * 1500 * 4 {
+        tables.run(&steps, 1 + readers.len() as u64 * 400).map_err(|error| error.to_string())?;
+        readers.push(tables.db.view());
+    }
+    drop(readers);
+
+    if seed.is_multiple_of(2) {
+        disk.leave_free(128 << 10, "");
+        tables.checkpoint_on_full(2000)?;
+    }
+    disk.leave_free(32 << 10, "");
+    Ok((disk, tables))
+}
+
+impl ModelledTables {
+    /// Overwrites the rows of [`mostly_unused`] again and again.
+    fn churn_on_full(&mut self, seed: u64) -> Result<(), String> {
+        let mut rng = Rng::new(seed).fork("churn");
+        for index in (3000..).step_by(100).take(6) {
+            let count = 1 + rng.index(40);
+            let puts = Vec::from_iter((0..count).map(|_| Step::Put(0, rng.index(60), 1500)));
+            self.run(&puts, index).map_err(|error| error.to_string())?;
+            self.checkpoint_on_full(index + 99)?;
+        }
+        Ok(())
+    }
+
+    /// Writes a checkpoint in at most three attempts, beside a reader of the rows before.
+    fn checkpoint_on_full(&mut self, index: u64) -> Result<(), String> {
+        self.attempted = Some((index, self.model.clone()));
+        let mut begun = self.db.begin_checkpoint(meta(index), true).expect("none is under way");
+        let reader = self.db.view();
+
+        let mut written = begun.write();
+        for _ in 0..2 {
+            if written.as_ref().is_err_and(TableError::is_full) {
+                compare(&reader, &self.model)?;
+                written = begun.write();
+            }
+        }
+        drop(self.db.finish_checkpoint(written.map_err(|error| error.to_string())?));
+        self.acknowledge();
+
+        compare(&reader, &self.model)?;
+        compare(&self.db.view(), &self.model)
+    }
 }
 
 /// Reads old rows for a long time, as for a snapshot that is being sent, while checkpoints are

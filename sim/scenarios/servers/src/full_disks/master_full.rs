@@ -2,21 +2,25 @@
 //! them, and makes new ones. In half of the runs a master is killed while its disk is full. In the
 //! others another program takes all space of a master's disk for moments, also in the middle of a
 //! checkpoint. In `master_nearly_full` most files are removed, and another program takes nearly all
-//! the space that becomes free, while the table file has unused space inside.
+//! the space that becomes free, while the table file has unused space inside. In
+//! `master_full_early` and `master_quota` the disks report more free space than they can allocate. In
+//! `master_full_backlog` a checkpoint fits although its estimate does not.
 //!
 //! Checked: calls end in ENOSPC and no other error. While the disk is full files can be removed,
 //! every acknowledged file can be read, and no master ends or fails to start. Afterwards files can
 //! be made again. All masters agree, and the namespace's invariants hold (O3, O4, O7, O10). Not
 //! checked: full chunkservers (`servers_full`, `servers_full_then_freed`); faults of the network.
 
+use futures_util::future::join_all;
 use mooseng_client::Client;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::{InodeId, ROOT};
 use mooseng_core::seam;
 use mooseng_raft::RESERVE;
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine};
-use mooseng_sim_support::files::{READ_ONLY, try_create};
+use mooseng_sim_support::files::{READ_ONLY, calm, try_create};
 use mooseng_sim_world::cluster::full::Cluster;
+use mooseng_sim_world::disk::SimDisk;
 use mooseng_sim_world::failure::{Oracle, stuck, violation};
 use mooseng_sim_world::rng::Rng;
 use mooseng_sim_world::scenario::Scenario;
@@ -76,6 +80,23 @@ pub const OVERSTATED: Scenario = Scenario {
     ..OVERLAY
 };
 
+pub const QUOTA: Scenario = Scenario {
+    name: "master_quota",
+    about: "the masters reach a disk quota that the free space does not show, until it is lifted",
+    seeds: 2,
+    must_count: &[stats::OPERATIONS, "refused for space", "removed while full", "quota lifted"],
+    run: |seed| Box::pin(run(seed, Event::QuotaReached)),
+    ..OVERLAY
+};
+
+pub const BACKLOG: Scenario = Scenario {
+    name: "master_full_backlog",
+    about: "another program leaves room for a master's checkpoint, but not for its worst case",
+    must_count: &[stats::OPERATIONS, "little left beside pending changes"],
+    run: |seed| Box::pin(run(seed, Event::BacklogBlocked)),
+    ..OVERLAY
+};
+
 /// What happens to the masters in a run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Event {
@@ -87,13 +108,19 @@ enum Event {
     LittleLeft,
     /// Removals fill a small overlay.
     OverlayFilled,
-    /// The same, and at first the disks show more free space than they have.
+    /// The same, and the disks show more free space than they have.
     SpaceOverstated,
+    /// The disks are large, but the masters have a quota. One is killed when that is used up.
+    QuotaReached,
+    /// Another program takes most free space while many changes wait for a checkpoint.
+    BacklogBlocked,
 }
 
-/// The disk of each master: two segments of the log, the reserve, and a table file of some hundred
+/// The usual disk of a master: two segments of the log, the reserve, and a table file of some hundred
 /// KiB.
 const MASTER_BYTES: u64 = 2 << 20;
+/// A disk that the files do not fill.
+const LARGE_DISK_BYTES: u64 = 64 << 20;
 /// More than a master expects a log segment and a small checkpoint to need.
 const OVERSTATED_BYTES: u64 = 256 << 10;
 /// Content of each file, an inline piece.
@@ -101,6 +128,10 @@ const FILE_BYTES: usize = 500;
 const FILES_MAX: u32 = 20_000;
 /// Most files while another program fills disks: half of those that fit.
 const SHARED_MAX: usize = 350;
+/// With so many files, the worst case of most checkpoints needs more than [`BACKLOG_ROOM_BYTES`].
+const BACKLOG_FILES: u64 = 400;
+/// Enough for such a checkpoint as it really is, and afterwards for the reserve and a log segment.
+const BACKLOG_ROOM_BYTES: u64 = 560 << 10;
 /// The only step of the scenario: the client is done.
 const DONE: u8 = 1;
 
@@ -108,13 +139,28 @@ async fn run(seed: u64, event: Event) {
     let masters = if seed.is_multiple_of(4) { 3 } else { 1 };
     let calm = CalmDay::new(seed).masters(masters).copies(1);
     let calm = calm.small_overlay(matches!(event, Event::OverlayFilled | Event::SpaceOverstated));
-    let day = Day { cluster: Cluster::of_small_masters(MASTER_BYTES), ..calm.prepare() };
+    let is_large = matches!(event, Event::QuotaReached | Event::BacklogBlocked);
+    let calm = calm.large_checkpoints(is_large);
+    // The table file grows in steps, so the size of the disk decides how much of the file is a hole.
+    let small_bytes =
+        Rng::new(seed).fork("disk size").range(MASTER_BYTES * 3 / 4, MASTER_BYTES * 9 / 8);
+    let disk_bytes = if is_large { LARGE_DISK_BYTES } else { small_bytes };
+    let day = Day { cluster: Cluster::of_small_masters(disk_bytes), ..calm.prepare() };
     day.form().await;
-    if event == Event::SpaceOverstated {
-        for name in day.world.names(Role::Master) {
-            seam::spawn(overstate_until_low(day.world.clone(), day.cluster.clone(), name));
+
+    for name in day.world.names(Role::Master) {
+        let disk = day.world.disks(&name)[0].clone();
+        let mut rng = day.world.rng(&format!("disk of {name}"));
+        if event == Event::SpaceOverstated {
+            disk.overstate_free(rng.range(OVERSTATED_BYTES / 16, OVERSTATED_BYTES * 2));
+        } else if event == Event::QuotaReached {
+            disk.leave_quota(rng.range(MASTER_BYTES / 2, MASTER_BYTES), RESERVE);
+            if rng.chance(1, 3) {
+                seam::spawn(use_beside_quota(disk, rng));
+            }
         }
     }
+
     day.program(1, move |machine| fills(machine, event));
     seam::spawn(day.world.clone().supervise());
     for _ in 0..3000 {
@@ -126,26 +172,26 @@ async fn run(seed: u64, event: Event) {
     stuck(Oracle::Availability, "the client is not done within 300 s");
 }
 
-/// Makes one master's estimate of its free space wrong, until that master has given up its reserve.
-async fn overstate_until_low(world: Arc<World>, cluster: Cluster, master: String) {
-    let disk = world.disks(&master)[0].clone();
-    disk.overstate_free(OVERSTATED_BYTES);
-    while !cluster.get(&master).is_some_and(|node| node.own_space_is_low()) {
-        tokio::time::sleep(Duration::from_millis(1)).await;
+/// Another user writes and removes files on the same disk, which changes only the reported space.
+async fn use_beside_quota(disk: Arc<SimDisk>, mut rng: Rng) {
+    loop {
+        disk.leave_free(rng.range(LARGE_DISK_BYTES / 2, LARGE_DISK_BYTES), RESERVE);
+        tokio::time::sleep(Duration::from_millis(rng.range(10, 3000))).await;
     }
-    disk.overstate_free(0);
 }
 
 async fn fills(machine: Machine, event: Event) {
     let client = machine.mount().await;
     let steps = machine.steps.clone();
     let rng = machine.rng("filler");
-    let filler = Filler { machine, client, rng, event, files: VecDeque::new(), latest: 0 };
+    let mut filler = Filler { machine, client, rng, event, files: VecDeque::new(), latest: 0 };
     match event {
         Event::MasterKilled
         | Event::DisksFilled
         | Event::OverlayFilled
         | Event::SpaceOverstated => filler.run().await,
+        Event::QuotaReached => filler.run_with_quota().await,
+        Event::BacklogBlocked => filler.run_with_backlog().await,
         Event::LittleLeft => filler.run_with_little_left().await,
     }
     steps.reach(DONE);
@@ -179,14 +225,14 @@ struct Filler {
 }
 
 impl Filler {
-    async fn run(mut self) {
+    async fn run(&mut self) {
         for round in 0..3 {
             if self.event == Event::DisksFilled {
                 self.share_the_disk().await;
             }
             self.fill().await;
             self.stays_full().await;
-            if self.event == Event::MasterKilled && round == 0 {
+            if matches!(self.event, Event::MasterKilled | Event::QuotaReached) && round == 0 {
                 self.kill_one().await;
             }
             self.read_all().await;
@@ -195,7 +241,51 @@ impl Filler {
         }
     }
 
-    async fn run_with_little_left(mut self) {
+    async fn run_with_quota(&mut self) {
+        self.run().await;
+        self.fill().await;
+        self.stays_full().await;
+
+        let world = self.machine.world();
+        for name in world.names(Role::Master) {
+            world.disks(&name)[0].lift_quota();
+        }
+        stats::count("quota lifted");
+        self.writes_again().await;
+        self.read_all().await;
+    }
+
+    async fn run_with_backlog(&mut self) {
+        for _ in 0..self.rng.range(BACKLOG_FILES, BACKLOG_FILES + 100) {
+            calm(self.create().await);
+        }
+
+        self.block_backlog().await;
+
+        // Removals in one batch change many rows with little log, so the log asks for no checkpoint.
+        let removed = Vec::from_iter(self.files.drain(..50));
+        join_all(removed.iter().map(|(name, _)| self.remove(name))).await;
+        calm(self.client.fsync_dir(ROOT).await);
+        self.block_backlog().await;
+
+        self.read_all().await;
+    }
+
+    /// Another program takes most of the free space for a while. Files can be made meanwhile.
+    async fn block_backlog(&mut self) {
+        let world = self.machine.world();
+        let disks = Vec::from_iter(
+            world.names(Role::Master).iter().map(|name| world.disks(name)[0].clone()),
+        );
+        disks.iter().for_each(|disk| disk.leave_free(BACKLOG_ROOM_BYTES, RESERVE));
+        stats::count("little left beside pending changes");
+        tokio::time::sleep(Duration::from_secs(1)).await;
+
+        self.writes_again().await;
+        disks.iter().for_each(|disk| disk.relieve());
+    }
+
+    async fn run_with_little_left(&mut self) {
         self.fill().await;
         self.stays_full().await;
         self.remove_most().await;
@@ -408,6 +498,6 @@ impl Filler {
                 ),
             }
         }
-        stuck(Oracle::Availability, "no file can be made although most were removed");
+        stuck(Oracle::Availability, "no file can be made although space was freed");
     }
 }

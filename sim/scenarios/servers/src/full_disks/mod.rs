@@ -17,6 +17,8 @@ pub static SUBJECT: Subject = Subject {
         master_full::TIGHT,
         master_full::OVERLAY,
         master_full::OVERSTATED,
+        master_full::QUOTA,
+        master_full::BACKLOG,
         leader_full::SCENARIO,
         servers_full_then_freed::SCENARIO,
         uneven_servers::SCENARIO,

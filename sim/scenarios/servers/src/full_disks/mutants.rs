@@ -6,8 +6,14 @@ use mooseng_sim_world::scenario::Planted;
 pub(super) const ALL: &[Planted] = planted! {
     FULL_OVERLAY_WAITS_FOR_SPACE in [master_full_overlay 8]:
         "on a full disk, removals wait for a checkpoint that waits for free space";
-    FAILED_CHECKPOINT_KEEPS_RESERVE in [master_full_early 8]:
-        "all changes hang if a checkpoint needs more space than was estimated";
+    BLOCKED_CHECKPOINT_IS_NEVER_TRIED in [master_full_backlog 4]:
+        "the log fills the disk while a checkpoint that would fit waits for more space";
+    PHANTOM_SPACE_COUNTS_AS_FREE in [master_full_early 8]:
+        "a master keeps trusting a disk that reports more free space than it can allocate";
+    MASTER_HOLDS_NO_HEADROOM in [master_quota 8]:
+        "a master hits its disk quota with more pending changes than its reserve can hold";
+    RAISED_QUOTA_GOES_UNNOTICED in [master_quota 8]:
+        "a master does not notice that its disk quota was raised";
     FULL_LEADER_KEEPS_LEADING in [leader_full 2]:
         "a leader with a full disk does not hand over to a master that has room";
     FULL_LEADER_REFUSES_AT_ONCE in [leader_full 6]:

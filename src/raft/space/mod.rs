@@ -14,12 +14,21 @@
 //! might not fit on the disk (`Core::wait_for_room`). A checkpoint that finds the disk full makes
 //! space low, and is tried again until there is room (`machine`).
 //!
-//! **The table file** may have free pages inside, which checkpoints use first. So these pages count
-//! as free space. If they are enough for a small checkpoint, the disk need not have room for
-//! another log segment, because the log can always reuse its old segments.
+//! **The table file** may have free pages inside, which checkpoints use or return to a full disk.
+//! So these pages count as free space. If they are enough for a small checkpoint, the disk need not
+//! have room for another log segment, because the log can always reuse its old segments.
+//!
+//! **A filesystem may report more free space than it can allocate**, for example under a quota. So
+//! all these decisions use the corrected readings of the module `gauge`.
+
+mod gauge;
+mod gauged_disk;
+mod headroom;
 
 use super::work::DiskWork;
-use mooseng_core::guard;
+use gauge::Gauge;
+use gauged_disk::GaugedDisk;
+use headroom::Headroom;
 use mooseng_core::limits::{BLOCK_BYTES, Limits};
 use mooseng_core::pb::DiskRoom;
 use mooseng_core::seam::{Disk, DiskFile, OpenMode};
@@ -37,6 +46,7 @@ const COPIED_PER_CHANGED: u64 = 64;
 pub struct Space {
     disk: Arc<dyn Disk>,
     work: DiskWork,
+    headroom: Headroom,
     /// Size of a log segment.
     segment_bytes: u64,
     /// The open file; `None` while space is low.
@@ -49,8 +59,7 @@ pub struct Space {
 pub struct SpaceNeeds {
     /// Whether the disk had no room for the log's next segment.
     pub log_is_low: bool,
-    /// Whether it had no room for a checkpoint. The sizes below are estimates, and some filesystems
-    /// cannot allocate all the space that they show as free.
+    /// Whether it had no room for a checkpoint. The sizes below are only estimates.
     pub checkpoint_lacks_space: bool,
     /// Space that a checkpoint of a few rows takes, bytes; 0 if the free pages of the table file
     /// are enough.
@@ -72,6 +81,18 @@ impl SpaceNeeds {
         }
     }
 
+    /// The free bytes below which space is low.
+    fn least_free_bytes(&self, segment_bytes: u64) -> u64 {
+        self.segment_and_checkpoint(segment_bytes).max(self.pending_bytes)
+    }
+
+    /// Whether log and tables need more than the disk's `free` bytes.
+    fn exceed(&self, free: u64, segment_bytes: u64) -> bool {
+        free < self.least_free_bytes(segment_bytes)
+            || self.log_is_low
+            || self.checkpoint_lacks_space
+    }
+
     /// How many of the disk's `free` bytes new commands can use before space is low, even after the
     /// checkpoint of the pending changes. A segment always counts: the next command may use up the
     /// free pages of the table file, and mounts rely on this number not to drop at once.
@@ -87,6 +108,7 @@ pub struct SpaceState {
     /// Space is low, and what the reserve has released is used up too.
     critical: AtomicBool,
     tight: AtomicBool,
+    blocks_checkpoint: AtomicBool,
     /// Free space of the disk, bytes.
     free: AtomicU64,
     /// What new commands can use of it before space is low, bytes.
@@ -118,6 +140,11 @@ impl SpaceState {
         self.tight.load(Ordering::Relaxed)
     }
 
+    /// Whether the checkpoint of the pending changes might not fit.
+    pub fn blocks_checkpoint(&self) -> bool {
+        self.blocks_checkpoint.load(Ordering::Relaxed)
+    }
+
     /// Disk space that new commands can use before space is low, bytes.
     pub fn spare_bytes(&self) -> u64 {
         self.spare.load(Ordering::Relaxed)
@@ -136,8 +163,10 @@ impl Space {
     /// Removes the reserve of an earlier process, because log and tables may need its blocks to
     /// open.
     pub fn new(disk: Arc<dyn Disk>, limits: &Limits, work: DiskWork) -> Space {
+        let gauge = Arc::new(Gauge::new(disk));
         let mut space = Space {
-            disk,
+            disk: Arc::new(GaugedDisk(gauge.clone())),
+            headroom: Headroom::new(gauge, limits, work.clone()),
             work,
             segment_bytes: limits.wal_segment_bytes,
             reserve: None,
@@ -149,6 +178,12 @@ impl Space {
         space
     }
 
+    /// The disk that log and tables must use, so that they get its corrected free space and the
+    /// headroom.
+    pub fn disk(&self) -> Arc<dyn Disk> {
+        self.disk.clone()
+    }
+
     /// The result of the last [`Space::update`].
     pub fn state(&self) -> Arc<SpaceState> {
         self.state.clone()
@@ -157,17 +192,16 @@ impl Space {
     /// Reads the free space and creates or removes the reserve. If the disk cannot tell, it counts
     /// as not full.
     pub async fn update(&mut self, needs: SpaceNeeds) {
-        let free = self.disk.space().map_or(u64::MAX, |space| space.free);
         // A reserve that is created now takes its blocks from the free ones.
         let had_reserve = self.reserve.is_some();
-        let needed = needs.segment_and_checkpoint(self.segment_bytes).max(needs.pending_bytes);
-        let is_short = free < needed
-            || needs.log_is_low
-            || guard!(FAILED_CHECKPOINT_KEEPS_RESERVE, needs.checkpoint_lacks_space);
+        self.headroom.update(&needs, had_reserve).await;
+
+        let free = self.headroom.free_bytes();
+        let is_short = needs.exceed(free, self.segment_bytes);
         if self.reserve.is_some() && is_short {
             self.remove_reserve();
         } else if self.reserve.is_none() && !is_short {
-            let not_needed = free.saturating_sub(needed);
+            let not_needed = free.saturating_sub(needs.least_free_bytes(self.segment_bytes));
             // A quarter of it stays free, or the next write would make space low again.
             let available = not_needed - not_needed / 4;
             let wanted = self.segment_bytes + needs.checkpoint_bytes;
@@ -181,6 +215,7 @@ impl Space {
         let spare = if had_reserve { needs.spare_bytes(free, self.segment_bytes) } else { 0 };
         self.state.spare.store(spare, Ordering::Relaxed);
         self.state.tight.store(free < self.segment_bytes, Ordering::Relaxed);
+        self.state.blocks_checkpoint.store(free < needs.pending_bytes, Ordering::Relaxed);
         let low = self.reserve.is_none();
         self.state.critical.store(low && is_short && !had_reserve, Ordering::Relaxed);
         if low != self.state.low.swap(low, Ordering::Relaxed) {
@@ -189,7 +224,10 @@ impl Space {
     }
 
     fn remove_reserve(&mut self) {
-        // The blocks become free when the name is removed and the file is closed.
+        // xfs frees the blocks of a removed file in the background, but truncates at once.
+        if let Some(Err(error)) = self.reserve.as_ref().map(|file| file.set_len(0)) {
+            tracing::debug!(%error, "cannot truncate the reserve");
+        }
         if let Err(error) = self.disk.remove(RESERVE) {
             tracing::debug!(%error, "cannot remove the reserve; the next start removes it");
         }
@@ -204,7 +242,8 @@ impl Space {
         let disk = self.disk.clone();
         let created = self.work.run(move || -> io::Result<Arc<dyn DiskFile>> {
             let file = disk.open(RESERVE, OpenMode::Create)?;
-            file.reserve(bytes)?;
+            // ext4 keeps the blocks of a failed allocation, which are all that the disk had left.
+            file.reserve(bytes).inspect_err(|_| _ = file.set_len(0))?;
             Ok(file)
         });
         match created.await {
@@ -232,6 +271,18 @@ impl Space {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_checkpoint_gets_the_reserve_although_no_space_seems_needed() {
+        let needs = SpaceNeeds {
+            log_is_low: false,
+            checkpoint_lacks_space: false,
+            checkpoint_bytes: 0,
+            pending_bytes: 0,
+        };
+        assert!(!needs.exceed(0, 32));
+        assert!(SpaceNeeds { checkpoint_lacks_space: true, ..needs }.exceed(0, 32));
+    }
 
     #[test]
     fn what_log_and_tables_need_is_not_spare() {
