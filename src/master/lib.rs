@@ -436,7 +436,11 @@ impl Master {
         router.open(shared.clone());
         let leading = seam::spawn(jobs::run(shared.clone()));
         let following = seam::spawn(moves::Follower::new(shared.clone(), own, config.join).run());
-        let checking = seam::spawn(admin::monitor::run(shared.clone()));
+        let checked = shared.clone();
+        let checking = seam::spawn(async move {
+            let monitoring = admin::monitor::run(checked.clone());
+            tokio::join!(biased; monitoring, mounts::space::promise_room(&checked));
+        });
         Ok(Master { shared, server, leading, checking, following, _keeping: keeping, _lock: lock })
     }
 

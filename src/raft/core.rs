@@ -234,6 +234,7 @@ impl Core {
             checkpoint_lacks_space: self.shared.checkpoint_lacks_space.load(Ordering::Relaxed),
             checkpoint_bytes: db.least_checkpoint_bytes(),
             pending_bytes: db.pending_checkpoint_bytes(),
+            promised_bytes: self.space.promised_bytes(),
         }
     }
 

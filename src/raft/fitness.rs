@@ -265,6 +265,11 @@ impl Core {
         let of_quorum = members.voter_ids().filter_map(spare_of).filter(has_quorum).max();
         of_quorum.map_or(own, |bytes| bytes.min(own))
     }
+
+    /// Tells how much of that space the clients rely on. This master allocates it in advance.
+    pub fn promise_disk_bytes(&self, bytes: u64) {
+        self.space.promise(bytes);
+    }
 }
 
 #[cfg(test)]

@@ -26,6 +26,14 @@ use std::sync::{Arc, Weak};
 /// plus a fixed slack.
 const REWRITE_FACTOR: u64 = 4;
 
+/// How much a checkpoint has to write.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Changes {
+    pub(super) rows: usize,
+    /// The memory that these rows take in the overlay.
+    pub(super) bytes: usize,
+}
+
 /// The table file and its temporary files, and who uses them.
 pub(super) struct Files {
     disk: Arc<dyn Disk>,
@@ -174,18 +182,19 @@ impl Files {
         row_bytes * 3 + self.slack_bytes / 4
     }
 
-    /// Most disk space that a checkpoint takes, bytes, if the table file has `file` bytes. Each
-    /// changed row may copy one page, but no more pages are copied than the rows have. Unused pages
-    /// of the file are taken first.
-    pub(super) fn checkpoint_bytes(&self, changed_rows: usize, row_bytes: u64, file: u64) -> u64 {
+    /// Most disk space that a checkpoint takes, bytes, if the table file has `file` bytes. Unused
+    /// pages of the file are taken first.
+    pub(super) fn checkpoint_bytes(&self, changes: Changes, row_bytes: u64, file: u64) -> u64 {
         let unused = file.saturating_sub(self.used_bytes_max(row_bytes));
-        self.copied_bytes(changed_rows, row_bytes).saturating_sub(unused)
+        self.copied_bytes(changes, row_bytes).saturating_sub(unused)
     }
 
-    /// Most bytes of pages that a checkpoint writes.
-    fn copied_bytes(&self, changed_rows: usize, row_bytes: u64) -> u64 {
-        let pages = (changed_rows as u64 * BLOCK_BYTES as u64).min(row_bytes * 2);
-        pages + pages / 2 + self.slack_bytes / 4
+    /// Most bytes of pages that a checkpoint writes. Each changed row may copy a page and a half, and
+    /// redb rounds a large row up to a power of two. But no more pages are written than the rows have.
+    fn copied_bytes(&self, changes: Changes, row_bytes: u64) -> u64 {
+        let copied = changes.rows as u64 * BLOCK_BYTES as u64 * 3 / 2;
+        let pages = copied + changes.bytes as u64 * 2;
+        pages.min(row_bytes * 3) + self.slack_bytes / 4
     }
 
     /// By how many bytes the rows must shrink before the file's unused pages are enough for a small
@@ -255,6 +264,8 @@ pub struct Checkpoint {
     pub(super) store: Option<Arc<Store>>,
     pub(super) base: Option<Arc<Base>>,
     pub(super) frozen: Arc<Level>,
+    /// The size of `frozen`.
+    pub(super) changes: Changes,
     /// The checksum of `frozen`.
     pub(super) checksum: u64,
     pub(super) meta: pb::CheckpointMeta,
@@ -359,7 +370,7 @@ impl Checkpoint {
     fn lacks_blocks(&self, store: &Store) -> bool {
         let Self { files, meta, .. } = self;
         store.written_bytes() > files.used_bytes_max(meta.row_bytes)
-            && !files.has_room(files.copied_bytes(self.frozen.len(), meta.row_bytes))
+            && !files.has_room(files.copied_bytes(self.changes, meta.row_bytes))
     }
 
     /// Returns enough unused pages to the disk for this checkpoint. There must be no older readers.
@@ -381,7 +392,7 @@ impl Checkpoint {
         }
 
         mark!("unused table pages returned to the disk");
-        let bytes = self.files.copied_bytes(self.frozen.len(), self.meta.row_bytes);
+        let bytes = self.files.copied_bytes(self.changes, self.meta.row_bytes);
         super::reclaim::punch_unused(&*self.files.disk, &self.files.path, bytes)
     }
 

@@ -2,7 +2,7 @@
 //! snapshots.
 
 use super::base::{Base, Store};
-use super::checkpoint::{Checkpoint, Files, Finished, Garbage};
+use super::checkpoint::{Changes, Checkpoint, Files, Finished, Garbage};
 use super::install::{Install, Installed};
 use super::key::KeyBytes;
 use super::scrub::Progress;
@@ -24,6 +24,8 @@ const SLOT_BYTES: usize = 96;
 pub struct Db {
     pub(super) view: View,
     overlay_bytes: usize,
+    /// The size of the overlay that was frozen last.
+    frozen_changes: Changes,
     /// Number of rows in all tables.
     rows: u64,
     /// Bytes of all rows and their keys.
@@ -153,16 +155,16 @@ impl Db {
         self.overlay_bytes
     }
 
-    /// Most disk space that a checkpoint of this many changed rows takes, bytes.
-    fn checkpoint_bytes(&self, changed_rows: usize) -> u64 {
+    /// Most disk space that a checkpoint of these changes takes, bytes.
+    fn checkpoint_bytes(&self, changes: Changes) -> u64 {
         let Some(files) = &self.files else { return 0 };
-        files.checkpoint_bytes(changed_rows, self.row_bytes, self.file_bytes())
+        files.checkpoint_bytes(changes, self.row_bytes, self.file_bytes())
     }
 
     /// Most disk space that a checkpoint of a few rows takes, bytes; 0 if the free pages inside the
     /// table file are enough.
     pub fn least_checkpoint_bytes(&self) -> u64 {
-        self.checkpoint_bytes(0)
+        self.checkpoint_bytes(Changes::default())
     }
 
     /// By how many bytes the rows must shrink before [`Db::least_checkpoint_bytes`] is 0.
@@ -174,10 +176,11 @@ impl Db {
     /// Most disk space that a checkpoint of all changes since the last durable one takes, bytes; 0
     /// if there are none.
     pub fn pending_checkpoint_bytes(&self) -> u64 {
-        let frozen = self.view.frozen.as_ref().map_or(0, |level| level.len());
-        match self.view.overlay.len() + frozen {
+        let frozen = self.view.frozen.as_ref().map_or(Changes::default(), |_| self.frozen_changes);
+        let bytes = self.overlay_bytes + frozen.bytes;
+        match self.view.overlay.len() + frozen.rows {
             0 => 0,
-            rows => self.checkpoint_bytes(rows),
+            rows => self.checkpoint_bytes(Changes { rows, bytes }),
         }
     }
 
@@ -202,7 +205,8 @@ impl Db {
         }
         let files = self.files.clone()?;
         files.drop_leftover();
-        if !pressed && !files.has_room(self.checkpoint_bytes(self.view.overlay.len())) {
+        let changes = Changes { rows: self.view.overlay.len(), bytes: self.overlay_bytes };
+        if !pressed && !files.has_room(self.checkpoint_bytes(changes)) {
             mark!("checkpoint waits for space");
             return None;
         }
@@ -212,12 +216,23 @@ impl Db {
         let frozen = Arc::new(std::mem::take(&mut self.view.overlay));
         self.view.frozen = Some(frozen.clone());
         self.view.frozen_checksum = std::mem::take(&mut self.view.overlay_checksum);
+        self.frozen_changes = changes;
         self.overlay_bytes = 0;
         let checksum = self.view.frozen_checksum;
         let epoch = self.epoch;
         let store = self.store.clone();
         let base = self.view.base.clone();
-        Some(Checkpoint { files, epoch, store, base, frozen, checksum, meta, is_replaced: false })
+        Some(Checkpoint {
+            files,
+            epoch,
+            store,
+            base,
+            frozen,
+            changes,
+            checksum,
+            meta,
+            is_replaced: false,
+        })
     }
 
     /// Replaces the frozen overlay and the old base by the written checkpoint. Readers see this as

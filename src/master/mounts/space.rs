@@ -22,7 +22,7 @@ use mooseng_core::pb::{self, op};
 use mooseng_core::posix::Feature;
 use mooseng_core::seam::Mono;
 use mooseng_core::{guard, mark, maybe, posix};
-use mooseng_namespace::tables::{Counters, Removals, Snapshots};
+use mooseng_namespace::tables::{Counters, Removals, Sessions, Snapshots};
 use mooseng_tables::{Read, TableError};
 use mooseng_wire::Refusal;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +38,10 @@ const EARLY_OPS_MAX: u64 = 4096;
 const OP_BYTES: u64 = 2048;
 /// How long [`has_space`] uses a measurement again.
 const ROOM_KNOWN_FOR: Duration = Duration::from_millis(200);
+/// The headroom covers the worst case of so many clients at once. That of all clients would tie up
+/// many gigabytes in a large cluster.
+const PROMISED_CLIENTS_MAX: usize = 64;
+const SESSIONS_COUNTED_EVERY: Duration = Duration::from_secs(1);
 
 /// A writer waits for history to give way for so many times `server_suspect`.
 const PATIENCE: u32 = 20;
@@ -105,6 +109,21 @@ pub(super) fn has_space(shared: &Shared, session: SessionId) -> Result<bool, Ref
     let clients = leader.sessions.ids().len().saturating_sub(other_readers).max(1) as u64;
     maybe!(clients > clients_max, "no room for early answers");
     Ok(clients <= clients_max)
+}
+
+/// Keeps this master's headroom large enough for the clients' early answers, so that they stop in
+/// time even under a disk quota. Followers need it too, because a quorum must have room.
+pub(crate) async fn promise_room(shared: &Shared) {
+    loop {
+        if !shared.raft.is_quarantined() {
+            let view = shared.raft.view();
+            let sessions = view.range::<Sessions>(&SessionId(0), None);
+            // One more, because a new client may answer early before the next count.
+            let clients = 1 + sessions.take(PROMISED_CLIENTS_MAX - 1).count() as u64;
+            shared.raft.promise_disk_bytes(clients * EARLY_OPS_MAX * OP_BYTES * 2);
+        }
+        tokio::time::sleep(SESSIONS_COUNTED_EVERY).await;
+    }
 }
 
 /// For how many clients there is room.

@@ -57,9 +57,10 @@ impl Headroom {
     }
 
     /// Twice the space of a log segment and of the pending checkpoint, so that the headroom stays
-    /// ahead of a growing overlay.
+    /// ahead of a growing overlay. The rest is for operations that clients have answered early.
     fn wanted_bytes(&self, needs: &SpaceNeeds) -> u64 {
         2 * (self.segment_bytes + needs.checkpoint_bytes.max(needs.pending_bytes))
+            + needs.promised_bytes
     }
 
     /// The headroom takes at most half of the spare space, and shrinks with that, so it never makes

@@ -66,6 +66,8 @@ pub struct SpaceNeeds {
     pub checkpoint_bytes: u64,
     /// Space that the checkpoint of all pending changes takes, bytes.
     pub pending_bytes: u64,
+    /// Spare space that the clients rely on, bytes.
+    pub promised_bytes: u64,
 }
 
 impl SpaceNeeds {
@@ -113,6 +115,8 @@ pub struct SpaceState {
     free: AtomicU64,
     /// What new commands can use of it before space is low, bytes.
     spare: AtomicU64,
+    /// How much of that the clients rely on, bytes.
+    promised: AtomicU64,
 }
 
 impl SpaceState {
@@ -148,6 +152,16 @@ impl SpaceState {
     /// Disk space that new commands can use before space is low, bytes.
     pub fn spare_bytes(&self) -> u64 {
         self.spare.load(Ordering::Relaxed)
+    }
+
+    /// Records how much spare space the clients rely on, so that the headroom covers it.
+    pub fn promise(&self, bytes: u64) {
+        self.promised.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The last value of [`SpaceState::promise`].
+    pub fn promised_bytes(&self) -> u64 {
+        self.promised.load(Ordering::Relaxed)
     }
 
     /// Largest size of one log entry, bytes. In the worst case each byte of an entry changes a row,
@@ -279,6 +293,7 @@ mod tests {
             checkpoint_lacks_space: false,
             checkpoint_bytes: 0,
             pending_bytes: 0,
+            promised_bytes: 0,
         };
         assert!(!needs.exceed(0, 32));
         assert!(SpaceNeeds { checkpoint_lacks_space: true, ..needs }.exceed(0, 32));
@@ -291,6 +306,7 @@ mod tests {
             checkpoint_lacks_space: false,
             checkpoint_bytes: 16,
             pending_bytes: 30,
+            promised_bytes: 0,
         };
         assert_eq!(needs.spare_bytes(100, 32), 100 - (32 + 16) - 30);
         assert_eq!(needs.spare_bytes(60, 32), 0, "space is not low yet, but will be soon");

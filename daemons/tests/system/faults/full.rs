@@ -299,7 +299,7 @@ fn a_full_master_returns_enospc_and_recovers() {
     mount.unmount();
 }
 
-/// The free space that the master's file system reports is twenty times its quota.
+/// The free space that the master's file system reports is ten times its quota.
 #[test]
 fn a_master_at_its_disk_quota_returns_enospc_and_recovers() {
     let _turn = turn();
@@ -310,6 +310,8 @@ fn a_master_at_its_disk_quota_returns_enospc_and_recovers() {
     }
 
     let mut options = small_master().limit("overlay_bytes_checkpoint", 8 * MIB as u64);
+    // More than the first headroom, so that the master finds the quota only under load.
+    options.master_disk = Some(96 * MIB as u64);
     options.master_disk_is_quota = true;
     let mut cluster = Cluster::start("quota", options);
     let mount = cluster.mount("mount");
