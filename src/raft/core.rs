@@ -34,7 +34,7 @@ use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
 pub const PROPOSE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Heartbeats after which a checkpoint is tried although the disk might have no room for it.
-const BLOCKED_CHECKPOINT_BEATS: u32 = 50;
+const BLOCKED_CHECKPOINT_BEATS: u32 = 20;
 
 /// Called once when the node has failed, with one line that says why.
 pub type FatalHook = Arc<dyn Fn(&str) + Send + Sync>;

@@ -25,6 +25,8 @@ pub const ALL: &[Regression] = regressions! {
         Bug("PHANTOM_SPACE_COUNTS_AS_FREE");
     a_master_can_write_its_pending_changes_when_it_hits_its_quota in master_quota:
         Bug("MASTER_HOLDS_NO_HEADROOM");
+    early_answers_wait_for_a_blocked_checkpoint in master_full_backlog:
+        Bug("BRIEF_SHORTAGE_ENDS_SESSION");
     a_checkpoint_is_tried_although_its_worst_case_does_not_fit in master_full_backlog:
         Bug("BLOCKED_CHECKPOINT_IS_NEVER_TRIED");
     a_master_admits_its_new_key_although_the_root_is_rotated_first in lost_master_key:

@@ -26,7 +26,7 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
         ));
     }
     succession::hold(shared)?;
-    space::refuse_growth(shared, &mut batch);
+    space::refuse_growth(shared, &mut batch)?;
     refuse_unknown(shared, &mut batch);
     refuse_changes(shared, &mut batch);
     logged::refuse_surplus(shared, &mut batch);

@@ -10,7 +10,7 @@
 //!
 //! **Early answers.** A client that has told a program that an operation succeeded cannot take that
 //! back. So clients answer early only while there is room for twice what all of them may have in
-//! flight ([`has_space`]).
+//! flight ([`has_space`]). If space runs out all the same, such operations wait for a few seconds.
 
 use super::statfs;
 use crate::Shared;
@@ -24,7 +24,7 @@ use mooseng_core::seam::Mono;
 use mooseng_core::{guard, mark, maybe, posix};
 use mooseng_namespace::tables::{Counters, Removals, Sessions, Snapshots};
 use mooseng_tables::{Read, TableError};
-use mooseng_wire::Refusal;
+use mooseng_wire::{Refusal, RefusalCode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -42,6 +42,9 @@ const ROOM_KNOWN_FOR: Duration = Duration::from_millis(200);
 /// many gigabytes in a large cluster.
 const PROMISED_CLIENTS_MAX: usize = 64;
 const SESSIONS_COUNTED_EVERY: Duration = Duration::from_secs(1);
+/// Heartbeats for which operations that were answered early wait for room. That is long enough for a
+/// blocked checkpoint to be tried.
+const EARLY_HELD_BEATS: u32 = 50;
 
 /// A writer waits for history to give way for so many times `server_suspect`.
 const PATIENCE: u32 = 20;
@@ -85,6 +88,8 @@ pub(crate) struct Room {
     measured: Option<(Mono, u64)>,
     /// Sessions that hold nothing, and so answer nothing early.
     readers: BTreeSet<SessionId>,
+    /// When the present shortage of space first met an operation that was answered early.
+    holds_since: Option<Mono>,
 }
 
 /// Records whether the session holds nothing, and so needs no room.
@@ -134,6 +139,9 @@ fn measure(shared: &Shared) -> Result<u64, Refusal> {
     let clients = (spare / (EARLY_OPS_MAX * OP_BYTES)).min(free / dirty) / 2;
     let leader = &mut *shared.leader_state();
     leader.room.readers.retain(|session| leader.sessions.contains(*session));
+    if spare > 0 {
+        leader.room.holds_since = None;
+    }
     leader.room.measured = Some((clock(), clients));
     Ok(clients)
 }
@@ -177,7 +185,7 @@ pub(crate) fn vet_growth(shared: &Shared) -> Result<(), Errno> {
 /// metadata by a `RefusedOp`. That one keeps the sequence number, so that the session's stream goes
 /// on (invariant B1). If the operation was applied earlier, the client still gets the remembered
 /// reply.
-pub(super) fn refuse_growth(shared: &Shared, batch: &mut pb::Batch) {
+pub(super) fn refuse_growth(shared: &Shared, batch: &mut pb::Batch) -> Result<(), Refusal> {
     // While a snapshot keeps the old rows, a removal needs space too.
     let counters = || shared.raft.view().get::<Counters>(&0).ok().flatten().unwrap_or_default();
     let all_grow = shared.raft.space_is_low() && counters().snapshots > 0;
@@ -200,11 +208,28 @@ pub(super) fn refuse_growth(shared: &Shared, batch: &mut pb::Batch) {
         op.op.as_ref().is_some_and(|op| posix::describe(op).grows || (all_grow && changes(op)))
     };
     if batch.ops.iter().any(grows) && vet_growth(shared).is_err() {
+        if guard!(BRIEF_SHORTAGE_ENDS_SESSION, batch.ops.iter().any(|op| op.early && grows(op))) {
+            hold_early(shared)?;
+        }
+
         let refused = pb::RefusedOp { errno: Errno::ENOSPC.get() };
         for op in batch.ops.iter_mut().filter(|op| grows(op)) {
             op.op = Some(op::Op::Refused(refused));
         }
     }
+    Ok(())
+}
+
+/// Makes the client repeat a batch while there may soon be room again. Refusing an operation that was
+/// answered early ends its session (invariant G4), and space is often low only until the next
+/// checkpoint, for example after the trash has been emptied.
+fn hold_early(shared: &Shared) -> Result<(), Refusal> {
+    let now = clock();
+    let since = *shared.leader_state().room.holds_since.get_or_insert(now);
+    if now.since(since) >= shared.limits.heartbeat * EARLY_HELD_BEATS {
+        return Ok(());
+    }
+    Err(Refusal::new(RefusalCode::Busy, "the masters' disks are nearly full"))
 }
 
 fn removes(op: &op::Op) -> bool {

@@ -171,6 +171,8 @@ impl Gauge {
 
         self.findings.lock().is_measuring = true;
         let fitting = self.largest_fit(&mut file, tried);
+        // A failed allocation makes btrfs commit, and only then does it report earlier writes.
+        let reported = self.disk.space().map_or(reported, |space| space.free);
         let mut findings = self.findings.lock();
         findings.is_measuring = false;
 

@@ -12,9 +12,10 @@
 //! checked: full chunkservers (`servers_full`, `servers_full_then_freed`); faults of the network.
 
 use futures_util::future::join_all;
-use mooseng_client::Client;
+use mooseng_client::{Client, NewNode};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::pb::FileKind;
 use mooseng_core::seam;
 use mooseng_raft::RESERVE;
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine};
@@ -273,13 +274,29 @@ impl Filler {
 
     /// Another program takes most of the free space for a while. Files can be made meanwhile.
     async fn block_backlog(&mut self) {
+        // The client has a lease on a directory that it has just made.
+        let name = format!("dir {}", self.latest);
+        let new = NewNode { kind: FileKind::Directory, mode: 0o755, uid: 0, gid: 0, rdev: 0 };
+        let dir = InodeId(calm(self.client.mkdir(ROOT, name.as_bytes(), new).await).inode);
+
         let world = self.machine.world();
         let disks = Vec::from_iter(
             world.names(Role::Master).iter().map(|name| world.disks(name)[0].clone()),
         );
         disks.iter().for_each(|disk| disk.leave_free(BACKLOG_ROOM_BYTES, RESERVE));
         stats::count("little left beside pending changes");
-        tokio::time::sleep(Duration::from_secs(1)).await;
+
+        // The client answers the first of these early, and must not lose them.
+        for _ in 0..50 {
+            self.latest += 1;
+            let name = self.latest.to_string();
+            match self.client.mkdir(dir, name.as_bytes(), new).await {
+                Ok(_) | Err(Errno::ENOSPC) => {}
+                Err(errno) => calm(Err(errno)),
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        calm(self.client.fsync_dir(dir).await);
 
         self.writes_again().await;
         disks.iter().for_each(|disk| disk.relieve());

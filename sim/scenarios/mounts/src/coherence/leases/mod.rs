@@ -305,7 +305,8 @@ async fn strike_space(day: &Day, times: u64, shared: &Shared, rng: &mut Rng) {
     for _ in 0..times {
         tokio::time::sleep(Duration::from_millis(rng.range(500, 4_000))).await;
         let little = rng.range(segment / 4, segment);
-        let ms = rng.range(200, 1_500);
+        // The leader holds such operations back for five seconds.
+        let ms = rng.range(200, 1_500) + if rng.chance(2, 3) { 5_000 } else { 0 };
         if plan::strikes(FaultClass::FullDisk) {
             stats::count("fault: masters without space");
             shared.waits.note(Away::Space, true);
