@@ -26,6 +26,11 @@ use std::sync::{Arc, Weak};
 /// plus a fixed slack.
 const REWRITE_FACTOR: u64 = 4;
 
+/// How often one checkpoint returns unused pages. The second time gets those that the first had no
+/// space to free. More would only lose pages: another program may take their blocks, and btrfs frees
+/// an extent only as a whole.
+const RECLAIMS_MAX: u32 = 2;
+
 /// How much a checkpoint has to write.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Changes {
@@ -271,6 +276,8 @@ pub struct Checkpoint {
     pub(super) meta: pb::CheckpointMeta,
     /// An attempt that has failed may have taken the name of the table file from `store`.
     pub(super) is_replaced: bool,
+    /// How often this checkpoint has returned unused pages to the disk.
+    pub(super) reclaims: u32,
 }
 
 /// A durable checkpoint. [`super::Db::finish_checkpoint`] shows it to readers.
@@ -357,6 +364,7 @@ impl Checkpoint {
         }
         if guard!(UNUSED_PAGES_KEEP_THEIR_BLOCKS, self.lacks_blocks(store)) {
             self.reclaim()?;
+            self.reclaims += 1;
         }
 
         let store = self.files.open()?;
@@ -369,7 +377,8 @@ impl Checkpoint {
     /// free blocks.
     fn lacks_blocks(&self, store: &Store) -> bool {
         let Self { files, meta, .. } = self;
-        store.written_bytes() > files.used_bytes_max(meta.row_bytes)
+        self.reclaims < RECLAIMS_MAX
+            && store.written_bytes() > files.used_bytes_max(meta.row_bytes)
             && !files.has_room(files.copied_bytes(self.changes, meta.row_bytes))
     }
 

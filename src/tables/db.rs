@@ -232,6 +232,7 @@ impl Db {
             checksum,
             meta,
             is_replaced: false,
+            reclaims: 0,
         })
     }
 

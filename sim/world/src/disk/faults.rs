@@ -247,7 +247,8 @@ impl State {
         self.counters.changes += 1;
         if self.fills_at.is_some_and(|at| self.counters.changes > at) {
             self.fills_at = None;
-            self.taken = self.free();
+            // The program also takes what a master's headroom, an unlinked file, will release.
+            self.taken = self.free() + self.used() - self.used_beside("");
         }
         self.spend(0, 0);
         self.hang();
