@@ -84,8 +84,11 @@ fn history_stays_while_another_program_fills_the_leaders_disk() {
     let snapshots = || cluster.status()["history"]["snapshots"].as_u64().unwrap();
     assert_eq!(said(&here, 0, &format!("touch other; {}; rm thesis", put("thesis", 2))), "");
     until("there is an automatic snapshot", 20, || (snapshots() > 0).then_some(()));
-    cluster.images[0].fill();
     until("the disk is reported", 20, || {
+        // The master releases its headroom before its reserve, so one fill may not be enough.
+        if cluster.master_dir(0).join(mooseng_raft::RESERVE).exists() {
+            cluster.images[0].fill();
+        }
         cluster.status()["problems"].to_string().contains("master_disk_full").then_some(())
     });
     pause(4000);
