@@ -41,16 +41,19 @@ pub(super) async fn carry_out(
 }
 
 impl Shared {
-    /// Starts the scrubs and probes of a disk.
+    /// Starts the scrubs, probes and quota checks of a disk.
     pub(super) fn tend(self: &Arc<Shared>, drive: &Arc<Drive>) {
         let shared = self.clone();
         let tended = drive.clone();
         let period = self.limits.probe_period;
+        let quota = probing::watch_quota(drive.store().clone(), self.limits.server_heartbeat);
         let work = until(drive.stop.subscribe(), async move {
-            if period.is_zero() {
-                return scrub::run(shared, tended).await;
-            }
-            tokio::join!(biased; scrub::run(shared, tended.clone()), probing::run(tended, period));
+            let probes = async {
+                if !period.is_zero() {
+                    probing::run(tended.clone(), period).await;
+                }
+            };
+            tokio::join!(biased; scrub::run(shared, tended.clone()), probes, quota);
         });
         self.spawn(work);
     }

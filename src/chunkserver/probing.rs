@@ -50,12 +50,7 @@ impl Drive {
         let errors = record.errors + store.errors();
         let next = store.probe(&pb::DiskRecord { errors, ..record }, after);
         if number.is_multiple_of(1 + store.load().replicas / SUMMED_EACH_TIME) {
-            let mut last = None;
-            let mut bytes = 0;
-            while let page @ [.., end] = &store.list(last, 1024)[..] {
-                last = Some(end.id);
-                bytes += page.iter().map(|it| it.length).sum::<u64>();
-            }
+            let bytes = store.stored_bytes();
             self.state.lock().stored_bytes = bytes;
         }
         next
@@ -91,5 +86,18 @@ pub(super) async fn run(drive: Arc<Drive>, period: Duration) {
         let is_slow = seam::now().since(began) > SLOW;
         let state = &mut drive.state.lock();
         state.slow_probes = if is_slow { state.slow_probes.saturating_add(1) } else { 0 };
+    }
+}
+
+/// Checks the disk's quota once in each period, from a failed write until there is room again.
+pub async fn watch_quota(store: Arc<Store>, period: Duration) {
+    loop {
+        store.until_quota_matters().await;
+
+        let checked = store.clone();
+        if let Err(error) = seam::blocking(move || checked.check_quota()).await {
+            tracing::debug!(%error, "{}: cannot measure the free space", store.describe());
+        }
+        tokio::time::sleep(period).await;
     }
 }

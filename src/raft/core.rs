@@ -1,5 +1,5 @@
 //! What the tasks of a master's Raft node share, and two of these tasks: [`watch`] ends the node
-//! when openraft fails, [`maintain`] does the periodic work.
+//! when openraft fails, [`measure`] times an idle disk.
 
 use super::ProposeError;
 use super::clocks::Clocks;
@@ -11,14 +11,13 @@ use super::members::Member;
 use super::network::Peers;
 use super::pace::SLOW_SYNC;
 use super::propose::{Done, Waiting};
-use super::purge;
 use super::reads::Reader;
 use super::receive::Receiving;
-use super::space::{Space, SpaceNeeds, SpaceState};
+use super::space::{SpaceNeeds, SpaceState};
 use super::types::{Members, Raft};
 use mooseng_core::ids::{LogIndex, NodeId, Term, Uuid};
 use mooseng_core::limits::Limits;
-use mooseng_core::seam::{self, Disk};
+use mooseng_core::seam::Disk;
 use mooseng_core::{fault, guard, mark, pb};
 use mooseng_tables::TableError;
 use mooseng_wire::Pool;
@@ -32,9 +31,6 @@ use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
 /// Longest wait for the outcome of a proposal. After it the client sends the operations again under
 /// the same numbers.
 pub const PROPOSE_DEADLINE: Duration = Duration::from_secs(10);
-
-/// Heartbeats after which a checkpoint is tried although the disk might have no room for it.
-const BLOCKED_CHECKPOINT_BEATS: u32 = 20;
 
 /// Called once when the node has failed, with one line that says why.
 pub type FatalHook = Arc<dyn Fn(&str) + Send + Sync>;
@@ -263,7 +259,7 @@ impl Core {
         self.log.with_wal(|wal| wal.space_is_low())
     }
 
-    fn is_checkpoint_urgent(&self) -> bool {
+    pub(super) fn is_checkpoint_urgent(&self) -> bool {
         self.shared.lock().machine.db().is_checkpoint_urgent()
     }
 }
@@ -287,69 +283,5 @@ pub async fn measure(core: Arc<Core>) {
     loop {
         tokio::time::sleep(core.limits.election_max).await;
         core.log.measure_if_due().await;
-    }
-}
-
-/// The periodic work of a node: starts checkpoints, purges the log behind them, prepares log
-/// segments, watches the free space, and writes pending log records if nothing else does.
-pub async fn maintain(core: Arc<Core>, mut space: Space) {
-    let mut bytes_at_checkpoint = 0;
-    let mut rounds_without_space = 0u32;
-    let mut blocked_since = None;
-    space.update(core.needs()).await;
-    loop {
-        tokio::select! {
-            biased;
-            () = core.shared.wanted.notified() => {}
-            () = tokio::time::sleep(core.limits.heartbeat) => {}
-        }
-        space.update(core.needs()).await;
-        let (bytes, log_is_low, job) = core.log.with_wal(|wal| {
-            // An error fences the log, and the next write reports it.
-            let _ = wal.flush();
-            // While the next segment cannot be created, only every 16th round tries to prepare it.
-            let lacks_segment = wal.shortage().is_some();
-            rounds_without_space = if lacks_segment { (rounds_without_space + 1) % 16 } else { 0 };
-            let job = if rounds_without_space == 0 { wal.spare_wanted() } else { None };
-            (wal.stats().bytes, lacks_segment, job)
-        });
-        // Only entries that a checkpoint covers can be purged from the log. With little free space
-        // the checkpoint begins earlier.
-        let segment = core.limits.wal_segment_bytes;
-        let low = core.space.is_low();
-        let log_bytes_max = if low || core.space.is_tight() { segment / 2 } else { segment * 4 };
-        let since = bytes - bytes_at_checkpoint;
-        // If the log has no next segment, a checkpoint frees one of the old ones. The last one that
-        // was asked for may not have begun for want of space; then proposals wait, and the log does
-        // not grow.
-        let overlay = core.shared.overlay_bytes();
-        let log_is_long = since >= log_bytes_max || log_is_low && (since > 0 || overlay > 0);
-
-        // The size of a checkpoint is estimated for the worst case, so one that seems too large is
-        // tried in the end. Until then, further removals may make it smaller.
-        let is_blocked = guard!(BLOCKED_CHECKPOINT_IS_NEVER_TRIED, core.space.blocks_checkpoint());
-        blocked_since = is_blocked.then(|| blocked_since.unwrap_or_else(seam::now));
-        let patience = core.limits.heartbeat * BLOCKED_CHECKPOINT_BEATS;
-        let is_overdue = blocked_since.is_some_and(|since| seam::now().since(since) >= patience);
-        // With a full overlay proposals wait, so the log would never become long.
-        let is_stuck = overlay >= core.limits.overlay_bytes_max || is_overdue;
-        let is_pressed = low && (log_is_long || guard!(FULL_OVERLAY_WAITS_FOR_SPACE, is_stuck));
-        core.shared.pressed.store(is_pressed, Ordering::Relaxed);
-
-        let due = log_is_long
-            || overlay >= core.limits.overlay_bytes_checkpoint
-            || core.is_checkpoint_urgent();
-        if (due || fault!("raft: checkpoint early")) && !core.shared.integrity.is_frozen() {
-            // A blocked checkpoint does not begin, and the log goes on growing.
-            if is_pressed || !is_blocked {
-                bytes_at_checkpoint = bytes;
-            }
-            let _ = core.raft.trigger().snapshot().await;
-        }
-        purge::purge(&core).await;
-        if let Some(job) = job {
-            let Some(spare) = core.shared.work.run(move || job.run()).await else { return };
-            core.log.with_wal(|wal| wal.add_spare(spare));
-        }
     }
 }

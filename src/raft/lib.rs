@@ -39,6 +39,7 @@ mod inspect;
 mod integrity;
 mod log;
 mod machine;
+mod maintain;
 mod members;
 mod network;
 mod pace;
@@ -532,7 +533,7 @@ fn spawn_tasks(
         seam::spawn(following::run(core.clone())),
         seam::spawn(elections::run(core.clone())),
         seam::spawn(self::core::watch(core.clone())),
-        seam::spawn(self::core::maintain(core.clone(), space)),
+        seam::spawn(self::maintain::run(core.clone(), space)),
         seam::spawn(members::run(core.clone())),
         seam::spawn(handover::run(core.clone())),
         seam::spawn(reach::run(core.clone())),

@@ -13,7 +13,7 @@ use super::types::{
 use bytes::Bytes;
 use mooseng_core::ids::LogIndex;
 use mooseng_core::limits::Limits;
-use mooseng_core::seam::{Mono, Mutex, MutexGuard};
+use mooseng_core::seam::{DiskFile, Mono, Mutex, MutexGuard};
 use mooseng_core::{guard, mark, pb, seam, shrunk};
 use mooseng_wal::{Wal, WalError};
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -33,7 +33,7 @@ const QUERIED_WITHIN: Duration = Duration::from_secs(1);
 /// arrived during such a sync, the next ones are inline for [`INLINE_FOR`].
 const SHORT_SYNC: Duration = Duration::from_millis(2);
 const INLINE_FOR: Duration = Duration::from_millis(20);
-/// Pause between two attempts to prepare a segment that the next record needs.
+/// Pause between two attempts to write to a full disk, or to prepare a segment that is needed.
 const SHORTAGE_PAUSE: Duration = Duration::from_millis(200);
 /// An idle disk that was slow is measured again after this time, or after ten of its syncs.
 const MEASURED_AFTER: Duration = Duration::from_secs(1);
@@ -51,7 +51,7 @@ pub struct Log {
     pub pace: Arc<Pace>,
     /// Notified when a vote is about to be saved.
     pub voting: Arc<Notify>,
-    /// Ends the waits for a segment.
+    /// Ends the waits for space.
     is_stopping: Arc<AtomicBool>,
     checkpointed: watch::Receiver<Checkpointed>,
 }
@@ -157,8 +157,10 @@ impl Log {
         let is_slow = guard!(SLOW_SYNC_BLOCKS_MASTER, self.pace.may_stall());
         if !is_slow && self.state().syncs_inline(began, queried) {
             let (synced, took) = seam::cost::timed(|| self.state().wal.sync());
-            self.pace.end(Some(took));
-            return synced;
+            if !matches!(synced, Err(WalError::NoSpace { .. })) {
+                self.pace.end(Some(took));
+                return synced;
+            }
         }
 
         self.sync_aside().await?;
@@ -172,7 +174,7 @@ impl Log {
     /// Syncs on another thread. The caller has the turn.
     async fn sync_aside(&self) -> Result<(), WalError> {
         loop {
-            let Some(file) = self.state().wal.begin_sync()? else { return Ok(()) };
+            let Some(file) = self.begin_sync().await? else { return Ok(()) };
             mark!("raft: log synced by another thread");
             let vote_file = self.state().wal.begin_vote_sync()?;
             let files = Vec::from_iter([file].into_iter().chain(vote_file));
@@ -187,6 +189,24 @@ impl Log {
             outcomes.next().map(|synced| wal.end_sync(synced)).transpose()?;
             outcomes.next().map(|synced| wal.end_vote_sync(synced)).transpose()?;
         }
+    }
+
+    /// [`Wal::begin_sync`], repeated for as long as the disk refuses the write for lack of space.
+    async fn begin_sync(&self) -> Result<Option<Arc<dyn DiskFile>>, WalError> {
+        let mut begun = self.state().wal.begin_sync();
+        let Err(error @ WalError::NoSpace { .. }) = &begun else { return begun };
+        mark!("raft: the log waits for space");
+        tracing::warn!("the log is waiting for disk space: {error}");
+
+        self.pace.begin();
+        while matches!(begun, Err(WalError::NoSpace { .. }))
+            && !self.is_stopping.load(Ordering::Relaxed)
+        {
+            tokio::time::sleep(SHORTAGE_PAUSE).await;
+            begun = self.state().wal.begin_sync();
+        }
+        self.pace.end(None);
+        begun
     }
 
     /// Makes sure that the next record needs no slow step on this thread, and finds a segment. While
@@ -219,7 +239,7 @@ impl Log {
         Ok(())
     }
 
-    /// Ends all waits for a segment, now and later.
+    /// Ends all waits for space, now and later.
     pub fn stop_waiting(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
     }

@@ -39,6 +39,7 @@ mod punch;
 mod read;
 mod rebuild;
 mod replica;
+mod space;
 mod superblock;
 #[cfg(test)]
 mod threads;
@@ -138,7 +139,7 @@ pub struct Status {
 pub struct Load {
     /// The disk.
     pub disk: Uuid,
-    /// Size of its file system, bytes.
+    /// Size of its file system, or of a quota that is nearly used up, bytes.
     pub total: u64,
     /// Bytes that appends may still take; 0 while the disk counts as failed.
     pub free: u64,

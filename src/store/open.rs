@@ -7,15 +7,15 @@ use super::format::{
 };
 use super::hang::Calls;
 use super::replica::{Fault, Progress, Replica};
+use super::space::QuotaState;
 use super::superblock::{Claimed, DiskError};
 use super::{Load, Status, StoreError};
 use mooseng_core::checksum::{Block, judge};
 use mooseng_core::ids::Uuid;
 use mooseng_core::limits::{DIRS_EXAMINED_AT_ONCE, INODES_FREE_MIN, Limits};
-use mooseng_core::mark;
 use mooseng_core::seam::{self, Disk, DiskFile, OpenMode, Space};
 use mooseng_core::seam::{Mutex, MutexGuard};
-use mooseng_core::shrunk;
+use mooseng_core::{guard, mark, shrunk};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::ops::Bound;
@@ -49,6 +49,7 @@ pub struct Store {
     /// Failed calls and damaged replicas since the start.
     errors: AtomicU64,
     last_space: Mutex<Space>,
+    pub(super) quota: QuotaState,
     pub(super) calls: Mutex<Calls>,
     /// The disk does not answer. It counts as failed until it does.
     pub(super) hung: AtomicBool,
@@ -81,6 +82,7 @@ impl Store {
             is_lost: AtomicBool::new(false),
             errors: AtomicU64::new(0),
             last_space: Mutex::default(),
+            quota: QuotaState::default(),
             calls: Mutex::default(),
             hung: AtomicBool::new(false),
             syncs: AtomicU64::new(0),
@@ -254,7 +256,7 @@ impl Store {
         let rest = found.goes_on(id);
         if found.sealed {
             if rest {
-                self.disk().open(&id.path(), OpenMode::Write)?.set_len(end)?;
+                try_cut(&*self.disk().open(&id.path(), OpenMode::Write)?, end)?;
             }
             return Ok(true);
         }
@@ -343,7 +345,7 @@ impl Store {
     }
 
     fn measure(&self) -> Space {
-        let space = self.disk().space().unwrap_or_default();
+        let space = self.space().unwrap_or_default();
         *self.last_space.lock() = space;
         space
     }
@@ -425,6 +427,7 @@ impl Store {
     pub(super) fn fail(&self, what: &str, error: io::Error) -> StoreError {
         if seam::is_full(&error) {
             mark!("store: disk full");
+            self.quota.suspect();
             return StoreError::NoSpace(self.describe());
         }
         self.fence(what, &error)
@@ -464,10 +467,14 @@ impl Store {
     pub(super) fn usable(&self) -> Result<(), StoreError> {
         if self.failed() { Err(StoreError::DiskFailed(self.describe())) } else { Ok(()) }
     }
+}
 
-    /// Bytes kept free so that deletes, seals and headers still work on a full disk.
-    pub(super) fn reserve_bytes(&self, total: u64) -> u64 {
-        self.limits.disk_reserve_bytes.min(total / 20)
+/// Cuts off bytes that do not count, and returns whether they are gone. btrfs refuses even that when
+/// its quota is used up. They then remain, as they would after a crash.
+pub(super) fn try_cut(file: &dyn DiskFile, len: u64) -> io::Result<bool> {
+    match file.set_len(len) {
+        Err(error) if guard!(QUOTA_FAILS_SERVER_DISK, seam::is_full(&error)) => Ok(false),
+        cut => cut.map(|()| true),
     }
 }
 

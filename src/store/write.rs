@@ -2,6 +2,7 @@
 //! replica, and one deletes.
 
 use super::format::{self, BLOCK, CHUNKS, Recorded, ReplicaId};
+use super::open::try_cut;
 use super::replica::{Progress, Replica};
 use super::{Store, StoreError};
 use bytes::Bytes;
@@ -194,9 +195,14 @@ impl Store {
         if self.failed() {
             return answer;
         }
-        match file.set_len(start + length) {
-            Ok(()) => {
+        match try_cut(file, start + length) {
+            Ok(true) => {
                 replica.update(|progress| progress.prewritten = 0);
+                answer
+            }
+            // Leaves the cut to the seal.
+            Ok(false) => {
+                replica.update(|it| it.prewritten = it.prewritten.max(append.end()));
                 answer
             }
             Err(error) => self.fence("append", &error),
@@ -281,16 +287,6 @@ impl Store {
         Ok(())
     }
 
-    /// Refuses if these bytes would take from the reserve.
-    pub(super) fn check_room(&self, bytes: u64) -> Result<(), StoreError> {
-        let space = self.disk().space().map_err(|e| self.fail("statfs", e))?;
-        if space.free < bytes + self.reserve_bytes(space.total) {
-            mark!("store: only the reserve is left");
-            return Err(StoreError::NoSpace(self.describe()));
-        }
-        Ok(())
-    }
-
     /// Makes everything appended so far to these replicas durable: one fdatasync for each, and for
     /// a new replica also a sync of its directory. Returns the durable length of each, in order.
     pub fn sync(&self, ids: &[ReplicaId]) -> Vec<Result<u64, StoreError>> {
@@ -325,13 +321,26 @@ impl Store {
         // the header durable.
         if now.durable >= now.recorded + self.limits().recorded_lag_bytes {
             let recorded = Recorded { synced: now.durable, sealed: false };
-            file.write_at(0, &format::encode_header(id, recorded))
-                .map_err(|e| self.fence("header", &e))?;
-            replica.update(|progress| progress.recorded = now.durable);
+            match self.write_header(&*file, id, recorded) {
+                Ok(()) => replica.update(|progress| progress.recorded = now.durable),
+                // An older length only makes the next start check more blocks.
+                Err(StoreError::NoSpace(_)) => {}
+                Err(error) => return Err(error),
+            }
         }
         self.syncs.fetch_add(1, Ordering::Relaxed);
         file.sync_data().map_err(|e| self.fence("sync", &e))?;
         Ok((replica, now.length))
+    }
+
+    /// Overwrites a replica's header. btrfs needs space even for that.
+    fn write_header(
+        &self,
+        file: &dyn DiskFile,
+        id: ReplicaId,
+        recorded: Recorded,
+    ) -> Result<(), StoreError> {
+        file.write_at(0, &format::encode_header(id, recorded)).map_err(|e| self.fail("header", e))
     }
 
     /// Makes the names in these directories durable, and the names of the directories themselves if
@@ -394,10 +403,8 @@ impl Store {
         let file = self.file(replica)?;
         // The header must be durable before the cut. Otherwise a crash in between could leave a
         // file that is shorter than its header records, and the replica would count as damaged.
-        let recorded = Recorded { synced: asked, sealed: true };
-        file.write_at(0, &format::encode_header(id, recorded))
-            .and_then(|()| file.sync_data())
-            .map_err(|e| self.fence("seal", &e))?;
+        self.write_header(&*file, id, Recorded { synced: asked, sealed: true })?;
+        file.sync_data().map_err(|e| self.fence("seal", &e))?;
         replica.update(|progress| {
             *progress = Progress {
                 length: asked,
@@ -410,7 +417,7 @@ impl Store {
         });
         maybe!(asked < now.length, "store: seal cut off an uncommitted tail");
         if asked < now.length.max(now.prewritten) {
-            file.set_len(id.data_start() + asked).map_err(|e| self.fence("seal", &e))?;
+            try_cut(&*file, id.data_start() + asked).map_err(|e| self.fence("seal", &e))?;
         }
         Ok(())
     }
@@ -467,15 +474,11 @@ impl Store {
             self.sync(&[replica.id]).swap_remove(0)?;
             let recorded = Recorded { synced: now.length, sealed: false };
             let file = self.file(&replica)?;
-            file.write_at(0, &format::encode_header(replica.id, recorded))
-                .and_then(|()| {
-                    if now.prewritten > now.length {
-                        file.set_len(replica.id.data_start() + now.length)
-                    } else {
-                        Ok(())
-                    }
-                })
-                .map_err(|e| self.fence("header", &e))?;
+            self.write_header(&*file, replica.id, recorded)?;
+            if now.prewritten > now.length {
+                let end = replica.id.data_start() + now.length;
+                try_cut(&*file, end).map_err(|e| self.fence("header", &e))?;
+            }
             replica.update(|progress| {
                 progress.recorded = now.length;
                 progress.prewritten = 0;

@@ -187,13 +187,18 @@ impl Blocks {
         self.state.lock().set_aside.is_some()
     }
 
+    /// Writes nothing more to the file. The next transaction must open it again.
+    pub(super) fn spoil(&self) {
+        self.state.lock().set_aside.get_or_insert_default();
+    }
+
     /// Handles the outcome of a write to the file. `false` if the disk is full: the transaction is
     /// now spoiled.
     fn note_write(&self, outcome: io::Result<()>) -> io::Result<bool> {
         match outcome {
             Err(error) if self.is_tolerated(&error) => {
                 mark!("table file spoiled by a full disk");
-                self.state.lock().set_aside.get_or_insert_default();
+                self.spoil();
                 Ok(false)
             }
             outcome => self.fault.note(outcome).map(|()| true),

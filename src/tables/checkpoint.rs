@@ -161,19 +161,24 @@ impl Files {
         self.path.rsplit_once('/').map_or("", |(directory, _)| directory)
     }
 
-    /// Whether to write all rows to a new file, because it would be much smaller and the disk has
-    /// room for it. On a nearly full disk it need only be smaller.
-    fn should_rewrite(&self, store: &Store, row_bytes: u64) -> Result<bool, TableError> {
-        if self.has_rot.load(Ordering::Relaxed) && self.has_room(self.rewrite_bytes(row_bytes)) {
-            return Ok(true);
+    /// Whether to write all rows to a new file, because the old one has rotted or is too large.
+    fn should_rewrite(&self, store: &Store, row_bytes: u64) -> bool {
+        let has_rot = self.has_rot.load(Ordering::Relaxed);
+        has_rot && self.has_room(self.rewrite_bytes(row_bytes))
+            || self.can_shrink(store.written_bytes(), row_bytes)
+    }
+
+    /// Whether a new file would be much smaller than one of `file` bytes, and the disk has room for
+    /// it. On a nearly full disk it need only be smaller.
+    pub(super) fn can_shrink(&self, file: u64, row_bytes: u64) -> bool {
+        if file <= row_bytes * 3 + self.slack_bytes / 8 {
+            return false;
         }
-        let file = store.written_bytes();
-        if file <= self.used_bytes_max(row_bytes) {
-            return Ok(false);
-        }
-        let space = self.disk.space().map_err(|error| self.io_error(error))?;
-        let pays = file > row_bytes * REWRITE_FACTOR + self.slack_bytes || space.free < file / 2;
-        Ok(pays && space.free > self.rewrite_bytes(row_bytes))
+        let Ok(space) = self.disk.space() else { return false };
+
+        let is_nearly_full = space.free < (file / 2).max(self.slack_bytes * 2);
+        let pays = file > row_bytes * REWRITE_FACTOR + self.slack_bytes || is_nearly_full;
+        pays && space.free > self.rewrite_bytes(row_bytes)
     }
 
     /// Approximate disk space of a new file with all rows, bytes.
@@ -276,6 +281,8 @@ pub struct Checkpoint {
     pub(super) meta: pb::CheckpointMeta,
     /// An attempt that has failed may have taken the name of the table file from `store`.
     pub(super) is_replaced: bool,
+    /// Number of attempts that have failed.
+    pub(super) failures: u32,
     /// How often this checkpoint has returned unused pages to the disk.
     pub(super) reclaims: u32,
 }
@@ -308,7 +315,7 @@ impl Checkpoint {
         let files = self.files.clone();
         let epoch = files.epoch.lock();
         let shown = if *epoch == self.epoch {
-            Some(self.write_alone()?)
+            Some(self.write_alone().inspect_err(|_| self.failures += 1)?)
         } else {
             mark!("checkpoint void after install");
             None
@@ -319,7 +326,14 @@ impl Checkpoint {
     /// Writes the changed rows to the table file, or all rows to a new one.
     fn write_alone(&mut self) -> Result<(Arc<Store>, Arc<Base>), TableError> {
         let store = match self.writable()? {
-            Some(store) if !self.files.should_rewrite(&store, self.meta.row_bytes)? => {
+            // The disk has filled up just after an earlier attempt's commit. Readers still use the
+            // pages that this commit has freed, so the next checkpoint must wait for them too.
+            Some(store) if self.failures > 0 && store.base()?.meta()? == self.meta => {
+                mark!("table checkpoint found committed");
+                store.blocks.spoil();
+                store
+            }
+            Some(store) if !self.wants_rewrite(&store) => {
                 store.apply(&self.frozen, &self.meta)?;
                 store
             }
@@ -336,6 +350,11 @@ impl Checkpoint {
         #[cfg(any(feature = "sim", test))]
         verify(&base, &self.meta)?;
         Ok((store, base))
+    }
+
+    /// The space that either way takes is only an estimate, so after a failure they take turns.
+    fn wants_rewrite(&self, store: &Store) -> bool {
+        self.failures.is_multiple_of(2) && self.files.should_rewrite(store, self.meta.row_bytes)
     }
 
     /// The table file, if a transaction may change it; `None` if all rows must be written to a new
@@ -362,7 +381,7 @@ impl Checkpoint {
             older.iter().for_each(|older| older.set_in_the_way());
             return Err(self.files.io_error(io::ErrorKind::StorageFull.into()));
         }
-        if guard!(UNUSED_PAGES_KEEP_THEIR_BLOCKS, self.lacks_blocks(store)) {
+        if guard!(UNUSED_PAGES_KEEP_THEIR_BLOCKS, self.lacks_blocks()) {
             self.reclaim()?;
             self.reclaims += 1;
         }
@@ -373,13 +392,10 @@ impl Checkpoint {
         Ok(Some(store))
     }
 
-    /// Whether the checkpoint counts on unused pages of the file, because the disk may have too few
-    /// free blocks.
-    fn lacks_blocks(&self, store: &Store) -> bool {
-        let Self { files, meta, .. } = self;
-        self.reclaims < RECLAIMS_MAX
-            && store.written_bytes() > files.used_bytes_max(meta.row_bytes)
-            && !files.has_room(files.copied_bytes(self.changes, meta.row_bytes))
+    /// Whether the disk may have too few free blocks, so that only unused pages of the file can help.
+    fn lacks_blocks(&self) -> bool {
+        let needed = self.files.copied_bytes(self.changes, self.meta.row_bytes);
+        self.reclaims < RECLAIMS_MAX && !self.files.has_room(needed)
     }
 
     /// Returns enough unused pages to the disk for this checkpoint. There must be no older readers.

@@ -191,6 +191,12 @@ impl Db {
         !self.view.overlay.is_empty() && !files.has_room(self.pending_checkpoint_bytes() * 2)
     }
 
+    /// Whether a checkpoint of the pending changes would return space to the disk.
+    pub fn can_shrink(&self) -> bool {
+        let Some(files) = &self.files else { return false };
+        !self.view.overlay.is_empty() && files.can_shrink(self.file_bytes(), self.row_bytes)
+    }
+
     /// Freezes the overlay for a checkpoint of the current state. Sets the state hash and the
     /// counts in `meta`. `None` while another checkpoint runs, if the tables live in memory only,
     /// or if the disk might have no room. `pressed` means that the log cannot continue without a
@@ -232,6 +238,7 @@ impl Db {
             checksum,
             meta,
             is_replaced: false,
+            failures: 0,
             reclaims: 0,
         })
     }

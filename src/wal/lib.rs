@@ -9,7 +9,9 @@
 //! the first record of every segment.
 //!
 //! After an error of a write or a sync the content of the disk is unknown. The log is then
-//! *fenced*: every later write fails, and nothing is tried again.
+//! *fenced*: every later write fails, and nothing is tried again. The exception is a write that is
+//! refused for lack of space, as btrfs refuses even overwrites when its quota is used up. Such a write
+//! touches no durable record, and can be repeated ([`WalError::NoSpace`]).
 //!
 //! **A full disk.** The next segment is prepared before it is needed ([`Wal::spare_wanted`]). If
 //! the disk has no room for it, [`Wal::space_is_low`] reports that while the active segment still
@@ -36,7 +38,7 @@ use bytes::Bytes;
 use mooseng_core::ids::{LogIndex, NodeId, Term};
 use mooseng_core::limits::Limits;
 use mooseng_core::seam::{self, Disk, DiskFile};
-use mooseng_core::{fault, invariant, mark};
+use mooseng_core::{fault, guard, invariant, mark};
 use record::{Head, Header, Kind, SECTOR_BYTES};
 use recover::Located;
 use segments::Segments;
@@ -76,6 +78,9 @@ pub enum WalError {
     /// The operating system reported an error.
     #[error("cannot {what} {file}: {message}")]
     Io { file: String, what: &'static str, message: String, shortage: Option<Shortage> },
+    /// A write was refused for lack of space. The log is intact, and the sync can be repeated.
+    #[error("cannot write {file}: {message}")]
+    NoSpace { file: String, message: String },
     /// A record that was durable is damaged or missing.
     #[error(
         "{file}: {detail}; this master may have lost votes or log entries that it acknowledged, \
@@ -187,6 +192,8 @@ pub struct Wal {
     durable: u64,
     /// What the latest sync makes durable.
     syncing: Syncing,
+    /// Whether the last write was refused for lack of space.
+    is_refused: bool,
     /// The error that fenced the log.
     fenced: Option<String>,
     stats: WalStats,
@@ -216,6 +223,7 @@ impl Wal {
             sequence: found.last_sequence,
             durable: found.last_sequence,
             syncing: Syncing::Segment(0),
+            is_refused: false,
             fenced: None,
             stats: WalStats::default(),
             disk,
@@ -390,8 +398,9 @@ impl Wal {
             return Ok(());
         }
         if let Err(error) = self.segments.active().file.write_at(self.offset, &self.pending) {
-            return Err(self.fence(&self.segments.active().path(), "write", &error));
+            return Err(self.write_failed(&self.segments.active().path(), "write", &error));
         }
+        self.is_refused = false;
         self.offset += self.pending.len() as u64;
         self.stats.bytes += self.pending.len() as u64;
         self.pending.clear();
@@ -434,7 +443,9 @@ impl Wal {
         }
 
         let written = self.vote_file.write(&self.vote.unwrap_or_default(), segment);
-        let file = written.map_err(|e| self.fence(&VoteFile::path(), "write the vote to", &e))?;
+        let file =
+            written.map_err(|e| self.write_failed(&VoteFile::path(), "write the vote to", &e))?;
+        self.is_refused = false;
         self.stats.fsyncs += 1;
         Ok(Some(file))
     }
@@ -443,10 +454,13 @@ impl Wal {
     /// time of a vote. The outcome goes to [`Wal::end_vote_sync`].
     pub fn begin_vote_sync(&mut self) -> Result<Option<Arc<dyn DiskFile>>, WalError> {
         let names_segment = self.vote_file_segment == self.segments.generation();
-        if names_segment && self.syncing != Syncing::VoteFile {
-            self.write_vote_file()
-        } else {
-            Ok(None)
+        if !names_segment || self.syncing == Syncing::VoteFile {
+            return Ok(None);
+        }
+        match self.write_vote_file() {
+            // The next step of the sync tries again.
+            Err(WalError::NoSpace { .. }) => Ok(None),
+            written => written,
         }
     }
 
@@ -511,15 +525,26 @@ impl Wal {
         self.segments.add_spare(spare);
     }
 
-    /// Whether the disk had no room for the next segment. The leader should then propose only
-    /// commands that free space.
+    /// Whether the next segment is ready, or will be after the next sync.
+    pub fn has_free_segment(&self) -> bool {
+        self.segments.has_free()
+    }
+
+    /// Removes the free segments beyond the one that the log needs next.
+    pub fn remove_extra_segments(&mut self) {
+        self.segments.keep_free(1);
+    }
+
+    /// Whether the disk had no room for the next segment, or for the last write. The leader should
+    /// then propose only commands that free space.
     pub fn space_is_low(&self) -> bool {
         self.shortage() == Some(Shortage::Space)
     }
 
-    /// Why the last attempt to prepare a segment has failed, unless one was freed since.
+    /// Why the last write has failed, or else the last attempt to prepare a segment, unless one was
+    /// freed since.
     pub fn shortage(&self) -> Option<Shortage> {
-        self.segments.shortage()
+        if self.is_refused { Some(Shortage::Space) } else { self.segments.shortage() }
     }
 
     /// Whether an entry with a payload of this length fits into the active segment. For any other
@@ -590,9 +615,13 @@ impl Wal {
         let segment_len = self.segments.active().len;
         let early =
             at > segment_len / 4 && self.segments.has_free() && fault!("wal: segment cut early");
-        if early || at + bytes as u64 > segment_len {
-            self.sync()?;
-            self.begin_segment(self.sequence, bytes)?;
+        let is_needed = at + bytes as u64 > segment_len;
+        if early || is_needed {
+            match self.sync() {
+                Ok(()) => self.begin_segment(self.sequence, bytes)?,
+                Err(WalError::NoSpace { .. }) if !is_needed => {}
+                Err(error) => return Err(error),
+            }
         }
         Ok(self.encode(kind, index, body))
     }
@@ -639,6 +668,17 @@ impl Wal {
 
     fn check_fence(&self) -> Result<(), WalError> {
         self.fenced.clone().map_or(Ok(()), |why| Err(WalError::Fenced(why)))
+    }
+
+    /// Fences the log, unless the write has only lacked space.
+    fn write_failed(&mut self, path: &str, what: &'static str, error: &io::Error) -> WalError {
+        if !guard!(REFUSED_WRITE_FENCES_LOG, seam::is_full(error)) {
+            return self.fence(path, what, error);
+        }
+
+        self.is_refused = true;
+        let file = format!("{}/{path}", self.disk.describe());
+        WalError::NoSpace { file, message: error.to_string() }
     }
 
     fn fence(&mut self, path: &str, what: &'static str, error: &io::Error) -> WalError {

@@ -169,13 +169,17 @@ impl Segments {
             self.retired.drain(..).partition(|(sequence, _)| *sequence <= durable);
         self.retired = waiting;
         for (_, segment) in freed {
-            if self.free.len() < FREE_MAX {
-                self.free.push(segment);
-            } else {
-                // If this fails, the file only wastes space until the next start finds it.
-                let _ = self.disk.remove(&segment.path());
-            }
+            self.free.push(segment);
+            self.keep_free(FREE_MAX);
             self.shortage = None;
+        }
+    }
+
+    /// Removes all but `most` of the free segments.
+    pub fn keep_free(&mut self, most: usize) {
+        for segment in self.free.drain(most.min(self.free.len())..) {
+            // If this fails, the file only wastes space until the next start finds it.
+            let _ = self.disk.remove(&segment.path());
         }
     }
 

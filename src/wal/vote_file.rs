@@ -79,20 +79,18 @@ impl VoteFile {
     }
 
     /// Writes the vote and the newest durable segment over the older record. Returns the file,
-    /// which the caller must sync.
+    /// which the caller must sync. After an error the next call writes to the same place, so that
+    /// the newer record stays intact.
     pub fn write(&mut self, vote: &Vote, segment: u64) -> io::Result<Arc<dyn DiskFile>> {
-        self.sequence += 1;
-        let header = Header {
-            kind: Kind::Vote,
-            generation: 0,
-            sequence: self.sequence,
-            durable: 0,
-            index: segment,
-        };
-        let at = (self.sequence % 2) * BLOCK_BYTES;
+        let sequence = self.sequence + 1;
+        let header =
+            Header { kind: Kind::Vote, generation: 0, sequence, durable: 0, index: segment };
+        let at = (sequence % 2) * BLOCK_BYTES;
         let mut bytes = Vec::new();
         record::encode(&mut bytes, at, &header, &[&record::encode_vote(vote)]);
         self.file.write_at(at, &bytes)?;
+
+        self.sequence = sequence;
         Ok(self.file.clone())
     }
 

@@ -25,6 +25,12 @@ pub const ALL: &[Regression] = regressions! {
         Bug("PHANTOM_SPACE_COUNTS_AS_FREE");
     a_master_can_write_its_pending_changes_when_it_hits_its_quota in master_quota:
         Bug("MASTER_HOLDS_NO_HEADROOM");
+    a_master_outlasts_a_quota_that_refuses_every_write in grey_masters:
+        Bug("REFUSED_WRITE_FENCES_LOG");
+    the_trash_gives_way_on_chunkservers_at_their_quota in servers_quota:
+        Bug("SERVER_QUOTA_GOES_UNREPORTED");
+    a_disk_outlasts_a_quota_that_refuses_every_change in servers_quota:
+        Bug("QUOTA_FAILS_SERVER_DISK");
     early_answers_wait_for_a_blocked_checkpoint in master_full_backlog:
         Bug("BRIEF_SHORTAGE_ENDS_SESSION");
     a_checkpoint_is_tried_although_its_worst_case_does_not_fit in master_full_backlog:

@@ -12,6 +12,7 @@ pub mod panics;
 pub mod paths;
 pub mod pulse;
 pub mod rng;
+pub mod trial;
 pub mod work;
 
 #[cfg(not(feature = "sim"))]
@@ -37,6 +38,7 @@ pub use parking_lot::{Condvar, Mutex, MutexGuard};
 pub use pulse::Pulse;
 #[cfg(feature = "sim")]
 pub use threads::before_system_call;
+pub use trial::TrialFile;
 pub use work::{
     BoxFuture, Spawner, Threads, blocking, blocking_here, concurrently, in_new_thread, poll_once,
     settle, spawn, spawn_eager,

@@ -1,30 +1,22 @@
 //! Finds out how much of the free space that a filesystem reports can really be allocated.
 //!
-//! `statvfs` knows nothing of user quotas or btrfs qgroups, and on btrfs it lags behind by up to a
-//! commit interval. The only reliable test is an allocation. So the gauge keeps an unlinked file, in
-//! which it holds *headroom*: blocks that it gives up as soon as another write of this master finds
-//! the disk full. The master thus hits a hidden limit while it can still write its pending changes.
+//! The gauge keeps a [`TrialFile`], in which it holds *headroom*: blocks that it gives up as soon as
+//! another write of this master finds the disk full. The master thus hits a hidden limit, such as a
+//! quota, while it can still write its pending changes.
 //!
 //! What the filesystem reported as free at that moment is *phantom* space, which the gauge subtracts
 //! from later readings. Trial allocations refine that amount, and find out when there is more space.
 
-use mooseng_core::limits::BLOCK_BYTES;
-use mooseng_core::seam::{self, Disk, DiskFile, Mutex, OpenMode};
+use mooseng_core::seam::{self, Disk, Mutex, TrialFile};
 use mooseng_core::{guard, mark};
 use std::io;
 use std::sync::Arc;
-
-/// The name that the gauge's file has between its creation and its unlinking.
-const HEADROOM: &str = "headroom";
-
-/// A measurement is exact to this fraction of its result.
-const PRECISION: u64 = 32;
 
 /// Corrects the free space that one master's disk reports. All calls may block.
 pub struct Gauge {
     disk: Arc<dyn Disk>,
     /// Locked while the gauge allocates or frees blocks.
-    file: Mutex<Option<Arc<dyn DiskFile>>>,
+    file: Mutex<TrialFile>,
     /// Never locked during an allocation, because every applied entry reads the free space.
     findings: Mutex<Findings>,
 }
@@ -72,7 +64,8 @@ impl HiddenLimit {
 impl Gauge {
     /// A gauge that holds nothing, and trusts the disk until an allocation fails.
     pub fn new(disk: Arc<dyn Disk>) -> Gauge {
-        Gauge { disk, file: Mutex::default(), findings: Mutex::default() }
+        let file = Mutex::new(TrialFile::new(disk.clone()));
+        Gauge { disk, file, findings: Mutex::default() }
     }
 
     /// The disk itself, with its uncorrected readings.
@@ -136,7 +129,7 @@ impl Gauge {
     /// Enlarges the headroom to `bytes`. After an error there is no headroom.
     pub fn hold(&self, bytes: u64) -> io::Result<()> {
         let mut file = self.file.lock();
-        let reserved = self.open(&mut file)?.reserve(bytes);
+        let reserved = file.reserve(bytes);
 
         match &reserved {
             Ok(()) => self.findings.lock().held_bytes = bytes,
@@ -170,7 +163,7 @@ impl Gauge {
         let tried = reported.min(limit.free_bytes.saturating_mul(2).saturating_add(margin_bytes));
 
         self.findings.lock().is_measuring = true;
-        let fitting = self.largest_fit(&mut file, tried);
+        let fitting = file.largest_fit(tried);
         // A failed allocation makes btrfs commit, and only then does it report earlier writes.
         let reported = self.disk.space().map_or(reported, |space| space.free);
         let mut findings = self.findings.lock();
@@ -179,35 +172,6 @@ impl Gauge {
         let fitting = fitting?;
         findings.limit = (fitting < tried).then(|| HiddenLimit::new(reported, fitting));
         Ok(())
-    }
-
-    /// The largest allocation up to `most` bytes that succeeds, rounded down.
-    fn largest_fit(&self, file: &mut Option<Arc<dyn DiskFile>>, most: u64) -> io::Result<u64> {
-        if most == 0 || self.fits(file, most)? {
-            return Ok(most);
-        }
-
-        let (mut fitting, mut failing) = (0, most);
-        while failing - fitting > (fitting / PRECISION).max(BLOCK_BYTES as u64) {
-            let middle = fitting.midpoint(failing);
-            if self.fits(file, middle)? {
-                fitting = middle;
-            } else {
-                failing = middle;
-            }
-        }
-        Ok(fitting)
-    }
-
-    fn fits(&self, file: &mut Option<Arc<dyn DiskFile>>, bytes: u64) -> io::Result<bool> {
-        let reserved = self.open(file)?.reserve(bytes);
-        // ext4 keeps the blocks of a failed allocation too.
-        self.empty(file);
-
-        match reserved {
-            Err(error) if seam::is_full(&error) => Ok(false),
-            reserved => reserved.map(|()| true),
-        }
     }
 
     /// Records that fewer than `bytes` bytes can be allocated now.
@@ -220,21 +184,9 @@ impl Gauge {
         findings.needs_measuring = true;
     }
 
-    /// The gauge's file. It has no name, so its blocks are freed however the process ends.
-    fn open(&self, file: &mut Option<Arc<dyn DiskFile>>) -> io::Result<Arc<dyn DiskFile>> {
-        if let Some(open) = file {
-            return Ok(open.clone());
-        }
-
-        let created = self.disk.open(HEADROOM, OpenMode::Create)?;
-        self.disk.remove(HEADROOM)?;
-        Ok(file.insert(created).clone())
-    }
-
-    /// Frees the file's blocks. Closing it would do so too, but xfs does that in the background, and
-    /// a full disk may refuse to create the next file.
-    fn empty(&self, file: &mut Option<Arc<dyn DiskFile>>) {
-        file.take_if(|file| file.set_len(0).is_err());
+    /// Frees the headroom, which then counts as free space.
+    fn empty(&self, file: &mut TrialFile) {
+        file.empty();
 
         let mut findings = self.findings.lock();
         let freed = std::mem::take(&mut findings.held_bytes);

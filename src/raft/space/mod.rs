@@ -233,7 +233,8 @@ impl Space {
         let low = self.reserve.is_none();
         self.state.critical.store(low && is_short && !had_reserve, Ordering::Relaxed);
         if low != self.state.low.swap(low, Ordering::Relaxed) {
-            self.log_change(low, free);
+            // A failure to create the reserve may just have revealed a quota.
+            self.log_change(low, if had_reserve { free } else { self.headroom.free_bytes() });
         }
     }
 

@@ -15,10 +15,10 @@ pub struct Options {
     pub env: Vec<(String, String)>,
     /// If set, each master's data has its own file system of this size, bytes.
     pub master_disk: Option<u64>,
-    /// Whether a btrfs quota enforces that size, so that the file system reports more free space.
-    pub master_disk_is_quota: bool,
     /// If set, each chunkserver's data has its own file system of this size, bytes.
     pub chunkserver_disk: Option<u64>,
+    /// Whether btrfs quotas enforce these sizes, so that the file systems report more free space.
+    pub disks_are_quotas: bool,
     /// The cluster has no identity, like one of version 0.1.0.
     pub in_clear: bool,
 }
@@ -31,8 +31,8 @@ impl Options {
             chunkservers,
             env,
             master_disk: None,
-            master_disk_is_quota: false,
             chunkserver_disk: None,
+            disks_are_quotas: false,
             in_clear: false,
         }
     }
@@ -101,12 +101,11 @@ impl Cluster {
         let masters = masters.filter_map(|dir| Some((dir, self.options.master_disk?)));
         let servers = servers.filter_map(|dir| Some((dir, self.options.chunkserver_disk?)));
 
-        let masters = masters.map(|(dir, bytes)| match self.options.master_disk_is_quota {
+        let mount = |(dir, bytes): (PathBuf, u64)| match self.options.disks_are_quotas {
             true => Image::with_quota(&dir, bytes).unwrap(),
             false => Image::mount(&dir, bytes),
-        });
-        self.images =
-            masters.chain(servers.map(|(dir, bytes)| Image::mount(&dir, bytes))).collect();
+        };
+        self.images = masters.chain(servers).map(mount).collect();
     }
 
     /// Makes the started master at this address a voter.

@@ -299,20 +299,128 @@ fn a_full_master_returns_enospc_and_recovers() {
     mount.unmount();
 }
 
+/// Whether this machine can enforce a quota. If not, the test counts as skipped.
+fn has_quotas() -> bool {
+    let trial = common::TempDir::new("quota-trial");
+    let image = Image::with_quota(&trial.path().join("btrfs"), MIB as u64);
+    if let Err(why) = &image {
+        mooseng_proptests::skipped(&format!("needs btrfs on a loop device: {why}"));
+    }
+    image.is_ok()
+}
+
+/// The removed files are in the trash, which gives way only if the chunkservers report their quotas.
+#[test]
+fn chunkservers_at_their_disk_quota_return_enospc_and_recover() {
+    let _turn = turn();
+    need_fuse();
+    if !has_quotas() {
+        return;
+    }
+
+    let mut options = Options::new(1, 2);
+    options.chunkserver_disk = Some(100 * MIB as u64);
+    options.disks_are_quotas = true;
+    let cluster = Cluster::start("server-quota", options);
+    let mount = cluster.mount("mount");
+    let files = fill(&mount, "f", 64, 4 * MIB);
+    assert!(files.len() >= 16, "only {} of 4 MiB under quotas of 100 MiB", files.len());
+    assert_up(&cluster);
+    assert_files(&files, 4 * MIB);
+    until("the disks are reported", 20, || {
+        cluster.status()["problems"].to_string().contains("disks_full").then_some(())
+    });
+
+    files.iter().for_each(|(_, path)| std::fs::remove_file(path).unwrap());
+    works_again(&mount, 32 * MIB);
+
+    let files = fill(&mount, "g", 64, 4 * MIB);
+    cluster.images.iter().for_each(|image| image.set_quota(512 * MIB as u64));
+    works_again(&mount, 128 * MIB);
+    assert_up(&cluster);
+    assert_files(&files, 4 * MIB);
+    mount.unmount();
+}
+
+/// btrfs then refuses even to overwrite the log.
+#[test]
+fn a_master_outlasts_a_quota_that_is_below_its_usage() {
+    let _turn = turn();
+    need_fuse();
+    if !has_quotas() {
+        return;
+    }
+
+    let mut cluster =
+        Cluster::start("no-quota", Options { disks_are_quotas: true, ..small_master() });
+    let mount = cluster.mount("mount");
+    let files = [(1, mount.path("before")), (2, mount.path("meanwhile"))];
+    store(&files[0].1, 1, 4000).unwrap();
+
+    cluster.images[0].set_quota(MIB as u64);
+    std::thread::scope(|scope| {
+        scope.spawn(|| until("the file is stored", 60, || store(&files[1].1, 2, 4000).ok()));
+        pause(3000);
+        cluster.images[0].set_quota(96 * MIB as u64);
+    });
+    assert_up(&cluster);
+
+    // The write that was repeated has left a valid log.
+    cluster.masters[0].take().unwrap().stop();
+    cluster.start_master(0);
+    cluster.wait_until_up();
+    assert_files(&files, 4000);
+    mount.unmount();
+}
+
+/// With the default limits, the log and the reserve take most of this disk.
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn a_small_master_recovers_when_most_files_are_removed() {
+    let _turn = turn();
+    need_fuse();
+    let options = Options { master_disk: Some(245 * MIB as u64), ..options(1, 2) };
+    let cluster = Cluster::start("small-master", options);
+    let mount = cluster.mount("mount");
+
+    let mut files = Vec::new();
+    let mut refusals = 0;
+    while refusals < 20 {
+        let path = mount.path(&format!("f{}", files.len()));
+        match store_small(&path, files.len()) {
+            Ok(()) => {
+                files.push((files.len(), path));
+                refusals = 0;
+            }
+            Err(error) => {
+                assert_eq!(error.raw_os_error(), Some(enospc()), "{error}");
+                refusals += 1;
+                pause(100);
+            }
+        }
+    }
+
+    for (_, path) in files.drain(..files.len() * 3 / 4) {
+        std::fs::remove_file(path).expect("unlink works on a full master");
+    }
+    works_again(&mount, 4000);
+    assert_files(&files, 4000);
+    mount.unmount();
+}
+
 /// The free space that the master's file system reports is ten times its quota.
 #[test]
 fn a_master_at_its_disk_quota_returns_enospc_and_recovers() {
     let _turn = turn();
     need_fuse();
-    let trial = common::TempDir::new("quota-trial");
-    if let Err(why) = Image::with_quota(&trial.path().join("btrfs"), MIB as u64) {
-        return mooseng_proptests::skipped(&format!("needs btrfs on a loop device: {why}"));
+    if !has_quotas() {
+        return;
     }
 
     let mut options = small_master().limit("overlay_bytes_checkpoint", 8 * MIB as u64);
     // More than the first headroom, so that the master finds the quota only under load.
     options.master_disk = Some(96 * MIB as u64);
-    options.master_disk_is_quota = true;
+    options.disks_are_quotas = true;
     let mut cluster = Cluster::start("quota", options);
     let mount = cluster.mount("mount");
     let mut files = fill_master(&mount);

@@ -62,6 +62,8 @@ pub enum GreyFault {
     SlowDisks,
     /// The followers' disks fill up.
     FullFollowers,
+    /// Another program uses up a master's quota, so that it cannot even overwrite its log.
+    ExhaustedQuota,
 }
 
 impl GreyFault {
@@ -76,7 +78,8 @@ impl GreyFault {
         GreyFault::PanickingEntry,
     ];
     /// Those under which calls miss their deadlines, or get ENOSPC.
-    pub const HARSH: [GreyFault; 2] = [GreyFault::SlowDisks, GreyFault::FullFollowers];
+    pub const HARSH: [GreyFault; 3] =
+        [GreyFault::SlowDisks, GreyFault::FullFollowers, GreyFault::ExhaustedQuota];
 }
 
 /// A table that the product does not have, so that a row in it misleads no reader.
@@ -219,7 +222,10 @@ impl Witness {
     /// cluster has too few masters to survive it.
     pub async fn strike(&self, fault: GreyFault, rng: &mut Rng) {
         let voters = self.voters();
-        let is_for_groups = !matches!(fault, GreyFault::SlowDisks | GreyFault::NoDescriptors);
+        let is_for_groups = !matches!(
+            fault,
+            GreyFault::SlowDisks | GreyFault::NoDescriptors | GreyFault::ExhaustedQuota
+        );
         if is_for_groups && voters.len() < 3 {
             return;
         }
@@ -239,6 +245,7 @@ impl Witness {
             GreyFault::IsolatedLeader => self.isolated_leader(&leader).await,
             GreyFault::NoDescriptors => self.no_descriptors(victim).await,
             GreyFault::FullFollowers => self.full_followers(&leader).await,
+            GreyFault::ExhaustedQuota => self.exhausted_quota(victim, rng).await,
             GreyFault::SlowDisks => self.slow_disks(rng).await,
             GreyFault::RottenTables if rng.chance(1, 3) => {
                 let others = voters.iter().filter(|name| *name != victim);
@@ -404,6 +411,22 @@ impl Witness {
         let mut followers = self.voters();
         followers.retain(|name| name != leader);
         self.fill_and_free(&followers).await;
+    }
+
+    /// O7: the other masters serve meanwhile, if they are a quorum.
+    async fn exhausted_quota(&self, victim: &str, rng: &mut Rng) {
+        self.set_faults(victim, |faults| faults.quota_exhausted = true);
+
+        let lasts = Duration::from_millis(rng.range(100, 8000));
+        if self.voters().len() >= 3 {
+            self.is_served(SERVED, "beside a master that cannot write").await;
+            self.works_during(sleep(lasts)).await;
+        } else {
+            _ = timeout(lasts, self.commit(1)).await;
+        }
+
+        self.set_faults(victim, |faults| faults.quota_exhausted = false);
+        self.all_are_sound().await;
     }
 
     /// Makes enough rows for the masters to write a table file.

@@ -44,6 +44,10 @@ pub struct Faults {
     pub opens_ms: u64,
     /// Every call that needs new space fails with ENOSPC.
     pub full: bool,
+    /// Every call that changes a file or makes a name fails with EDQUOT, although the disk reports
+    /// free space. So does btrfs when a quota is used up.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub quota_exhausted: bool,
     /// Every change fails with EROFS, and so does every open for writing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub read_only: bool,
@@ -94,7 +98,7 @@ impl Faults {
         let all = [
             (Event::FailsReads, !is_never(&self.read_eio) || self.next_read_eio > 0),
             (Event::FailsWrites, fails_writes),
-            (Event::Filled, self.full || self.no_inodes),
+            (Event::Filled, self.full || self.no_inodes || self.quota_exhausted),
             (Event::Slowed, !is_never(&self.slow) || self.hangs_ms > 0),
         ];
         all.into_iter().filter_map(|(event, is_on)| is_on.then_some(event)).collect()
@@ -233,8 +237,15 @@ impl State {
         if self.faults.read_only { Err(io::Error::from_raw_os_error(30)) } else { Ok(()) } // EROFS
     }
 
+    /// Called before a change that a copy-on-write filesystem charges to the quota.
+    pub(super) fn charge_quota(&mut self) -> io::Result<()> {
+        self.counters.enospc += u64::from(self.faults.quota_exhausted);
+        if self.faults.quota_exhausted { Err(io::Error::from_raw_os_error(122)) } else { Ok(()) } // EDQUOT
+    }
+
     /// Called before a file or a directory is made.
     pub(super) fn take_inode(&mut self) -> io::Result<()> {
+        self.charge_quota()?;
         let is_lacking = self.faults.no_inodes || self.refuses();
         self.counters.enospc += u64::from(is_lacking);
         if is_lacking { Err(io::Error::from_raw_os_error(28)) } else { Ok(()) } // ENOSPC

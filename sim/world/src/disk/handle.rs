@@ -195,6 +195,7 @@ impl Disk for Handle {
             if state.names.get(to) == Some(Node::Dir) {
                 return Err(os(EISDIR));
             }
+            state.charge_quota()?;
             if state.outrun(Of::Name(to)) {
                 return Err(os(ENOSPC));
             }
@@ -313,7 +314,7 @@ impl OpenFile {
         }
         let mut state = self.admitted()?;
         state.admit_change(self.incarnation)?;
-        let result = work(&mut state);
+        let result = state.charge_quota().and_then(|()| work(&mut state));
         let file = self.number;
         let ok = result.is_ok();
         state.report(&Event { kind, path: "", file, offset, bytes, ok });

@@ -397,11 +397,15 @@ impl DamageInjector {
         let Some(name) = self.one_up(&servers) else { return false };
         trace::say(trace::Kind::Disk, &name, "its disk is full");
         let disk = self.disk(&name);
-        disk.set_faults(|faults| faults.full = true);
+        if self.rng.chance(1, 3) {
+            disk.set_faults(|faults| faults.quota_exhausted = true);
+        } else {
+            disk.set_faults(|faults| faults.full = true);
+        }
         self.world.absences.begin(&name, Why::Disk);
         let world = self.world.clone();
         later(self.rng.range(100, 3_000), async move {
-            disk.set_faults(|faults| faults.full = false);
+            disk.set_faults(|faults| (faults.full, faults.quota_exhausted) = (false, false));
             world.absences.end(&name, &Why::Disk);
         });
         true

@@ -3,8 +3,8 @@
 //! others another program takes all space of a master's disk for moments, also in the middle of a
 //! checkpoint. In `master_nearly_full` most files are removed, and another program takes nearly all
 //! the space that becomes free, while the table file has unused space inside. In
-//! `master_full_early` and `master_quota` the disks report more free space than they can allocate. In
-//! `master_full_backlog` a checkpoint fits although its estimate does not.
+//! `master_full_early`, `master_quota` and `masters_unequal_quotas` the disks report more free space than
+//! they can allocate. In `master_full_backlog` a checkpoint fits although its estimate does not.
 //!
 //! Checked: calls end in ENOSPC and no other error. While the disk is full files can be removed,
 //! every acknowledged file can be read, and no master ends or fails to start. Afterwards files can
@@ -98,6 +98,14 @@ pub const BACKLOG: Scenario = Scenario {
     ..OVERLAY
 };
 
+pub const UNEQUAL: Scenario = Scenario {
+    name: "masters_unequal_quotas",
+    about: "one of three masters fills its quota long before the others, which must then both last",
+    seeds: 1,
+    run: |seed| Box::pin(run(seed, Event::QuotasDiffer)),
+    ..QUOTA
+};
+
 /// What happens to the masters in a run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Event {
@@ -113,8 +121,16 @@ enum Event {
     SpaceOverstated,
     /// The disks are large, but the masters have a quota. One is killed when that is used up.
     QuotaReached,
+    /// The same with three masters, one of which has too little space to keep up.
+    QuotasDiffer,
     /// Another program takes most free space while many changes wait for a checkpoint.
     BacklogBlocked,
+}
+
+impl Event {
+    fn has_quota(self) -> bool {
+        matches!(self, Event::QuotaReached | Event::QuotasDiffer)
+    }
 }
 
 /// The usual disk of a master: two segments of the log, the reserve, and a table file of some hundred
@@ -137,10 +153,10 @@ const BACKLOG_ROOM_BYTES: u64 = 560 << 10;
 const DONE: u8 = 1;
 
 async fn run(seed: u64, event: Event) {
-    let masters = if seed.is_multiple_of(4) { 3 } else { 1 };
+    let masters = if seed.is_multiple_of(4) || event == Event::QuotasDiffer { 3 } else { 1 };
     let calm = CalmDay::new(seed).masters(masters).copies(1);
     let calm = calm.small_overlay(matches!(event, Event::OverlayFilled | Event::SpaceOverstated));
-    let is_large = matches!(event, Event::QuotaReached | Event::BacklogBlocked);
+    let is_large = event.has_quota() || event == Event::BacklogBlocked;
     let calm = calm.large_checkpoints(is_large);
     // The table file grows in steps, so the size of the disk decides how much of the file is a hole.
     let small_bytes =
@@ -154,6 +170,10 @@ async fn run(seed: u64, event: Event) {
         let mut rng = day.world.rng(&format!("disk of {name}"));
         if event == Event::SpaceOverstated {
             disk.overstate_free(rng.range(OVERSTATED_BYTES / 16, OVERSTATED_BYTES * 2));
+        } else if event == Event::QuotasDiffer && name == "m2" {
+            disk.leave_quota(MASTER_BYTES / 4, RESERVE);
+        } else if event == Event::QuotasDiffer {
+            disk.leave_quota(rng.range(MASTER_BYTES / 2, MASTER_BYTES * 3 / 4), RESERVE);
         } else if event == Event::QuotaReached {
             disk.leave_quota(rng.range(MASTER_BYTES / 2, MASTER_BYTES), RESERVE);
             if rng.chance(1, 3) {
@@ -191,7 +211,7 @@ async fn fills(machine: Machine, event: Event) {
         | Event::DisksFilled
         | Event::OverlayFilled
         | Event::SpaceOverstated => filler.run().await,
-        Event::QuotaReached => filler.run_with_quota().await,
+        Event::QuotaReached | Event::QuotasDiffer => filler.run_with_quota().await,
         Event::BacklogBlocked => filler.run_with_backlog().await,
         Event::LittleLeft => filler.run_with_little_left().await,
     }
@@ -233,7 +253,7 @@ impl Filler {
             }
             self.fill().await;
             self.stays_full().await;
-            if matches!(self.event, Event::MasterKilled | Event::QuotaReached) && round == 0 {
+            if (self.event == Event::MasterKilled || self.event.has_quota()) && round == 0 {
                 self.kill_one().await;
             }
             self.read_all().await;

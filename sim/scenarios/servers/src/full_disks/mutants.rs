@@ -16,6 +16,14 @@ pub(super) const ALL: &[Planted] = planted! {
         "a master hits its disk quota with more pending changes than its reserve can hold";
     RAISED_QUOTA_GOES_UNNOTICED in [master_quota 8]:
         "a master does not notice that its disk quota was raised";
+    LOG_TAKES_SPACE_OF_CHECKPOINT in [masters_unequal_quotas 16]:
+        "a nearly full master spends its last blocks on the log, so that no checkpoint fits again";
+    SERVER_QUOTA_GOES_UNREPORTED in [servers_quota 8]:
+        "a chunkserver at its quota reports free space, so the trash is not emptied";
+    SERVER_QUOTA_STAYS_FULL in [servers_quota 4]:
+        "a chunkserver at its quota does not notice that files were removed";
+    QUOTA_FAILS_SERVER_DISK in [servers_quota 4]:
+        "a disk counts as failed because its quota refuses to cut off a failed append";
     FULL_LEADER_KEEPS_LEADING in [leader_full 2]:
         "a leader with a full disk does not hand over to a master that has room";
     FULL_LEADER_REFUSES_AT_ONCE in [leader_full 6]:

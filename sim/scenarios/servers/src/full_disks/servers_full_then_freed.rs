@@ -1,5 +1,6 @@
 //! Several writers on two mounts fill small chunkservers. Then at least half of the files are
-//! removed, and all writers write again.
+//! removed, and all writers write again. In `servers_quota` the limit is a quota that the disks do not
+//! report, and at first they refuse every change for a moment.
 //!
 //! Checked: a writer's calls end soon, and with no other error than ENOSPC (O7). Synced files are
 //! whole, also for the other mount (O3). Ten seconds after the removal every writer has written
@@ -21,6 +22,7 @@ use mooseng_sim_world::world::{Role, World};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::sleep;
 
 pub const SCENARIO: Scenario = Scenario {
     name: "servers_full_then_freed",
@@ -28,8 +30,22 @@ pub const SCENARIO: Scenario = Scenario {
     seeds: 4,
     limit: Duration::from_secs(300),
     must_count: &["files that fit", "writers refused", "written after the removal"],
-    run: |seed| Box::pin(run(seed)),
+    run: |seed| Box::pin(run(seed, Limit::Capacity)),
 };
+
+pub const QUOTA: Scenario = Scenario {
+    name: "servers_quota",
+    about: "chunkservers reach a quota that the free space does not show, and removing files helps",
+    run: |seed| Box::pin(run(seed, Limit::Quota)),
+    ..SCENARIO
+};
+
+/// What limits the chunkservers' disks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Limit {
+    Capacity,
+    Quota,
+}
 
 /// Free space on each chunkserver: its reserve, the space that it needs to get new chunks, and room
 /// for some files.
@@ -44,7 +60,7 @@ const SOON: Duration = Duration::from_secs(10);
 /// Every writer must have written again within this time after the removal.
 const AGAIN: Duration = Duration::from_secs(10);
 
-async fn run(seed: u64) {
+async fn run(seed: u64, limit: Limit) {
     // Files have copies, or stripes whose last part is stored as copies.
     let (data, chunkservers) = if seed.is_multiple_of(2) { (1, 3) } else { (2, 4) };
     let calm = CalmDay::new(seed).chunkservers(chunkservers).layout(data, 1);
@@ -54,27 +70,52 @@ async fn run(seed: u64) {
     if seed % 8 >= 6 {
         crate::upkeep::set_history(&day, mooseng_core::pb::History::All).await;
     }
-    let writers = day.program(1, fill_twice);
+    let writers = day.program(1, move |machine| fill_twice(machine, limit));
     writers.ends(Duration::from_secs(200), "the writers do not end").await;
     day.cluster.converge(&day.world).await;
 }
 
-async fn fill_twice(machine: Machine) -> [Arc<Client>; 2] {
+async fn fill_twice(machine: Machine, limit: Limit) -> [Arc<Client>; 2] {
     let mounts = [machine.mount().await, machine.mount().await];
+    if limit == Limit::Quota {
+        tokio::join!(biased; exhaust_quotas(&machine), write_a_while(&mounts[0]));
+    }
     for round in 0..2 {
-        fill_and_remove(&machine, &mounts, round).await;
+        fill_and_remove(&machine, &mounts, round, limit).await;
     }
     mounts
 }
 
+/// Another program uses up all quotas for a second. No disk may count as failed because of that.
+async fn exhaust_quotas(machine: &Machine) {
+    let world = machine.world();
+    let servers = world.names(Role::Chunkserver);
+    let disks = Vec::from_iter(servers.iter().flat_map(|name| world.disks(name)));
+
+    sleep(Duration::from_millis(machine.rng("exhaustion").range(20, 200))).await;
+    disks.iter().for_each(|disk| disk.set_faults(|faults| faults.quota_exhausted = true));
+    sleep(Duration::from_secs(1)).await;
+    disks.iter().for_each(|disk| disk.set_faults(|faults| faults.quota_exhausted = false));
+}
+
+/// O7: a writer waits for a brief shortage.
+async fn write_a_while(client: &Arc<Client>) {
+    let files = Vec::from_iter((0..4).map(|number| format!("early-{number}")));
+    for name in &files {
+        calm(store(client, name).await);
+        sleep(Duration::from_millis(70)).await;
+    }
+    check(client, &files).await;
+}
+
 /// Several writers fill the disks. At least half of the files are removed, and all writers write
 /// again.
-async fn fill_and_remove(machine: &Machine, mounts: &[Arc<Client>; 2], round: usize) {
+async fn fill_and_remove(machine: &Machine, mounts: &[Arc<Client>; 2], round: usize, limit: Limit) {
     let full = plan::strikes(FaultClass::FullDisk);
     let writers = (0..WRITERS * 2).map(|writer| (&mounts[writer % 2], format!("{round}-{writer}")));
     let writers: Vec<_> = writers.collect();
     if full {
-        leave_free(&machine.world(), FREE_BYTES);
+        leave_free(&machine.world(), FREE_BYTES, limit);
     }
     let filled = join_all(writers.iter().map(|(client, name)| fill(client, name, full))).await;
     let mut files: Vec<String> = filled.into_iter().flatten().collect();
@@ -92,12 +133,17 @@ async fn fill_and_remove(machine: &Machine, mounts: &[Arc<Client>; 2], round: us
 }
 
 /// Other programs take all space of the chunkservers' disks except this much.
-fn leave_free(world: &World, bytes: u64) {
+fn leave_free(world: &World, bytes: u64, limit: Limit) {
     // One empty server lets the cluster as a whole look roomy, so that only the writers show that
     // history must give way.
     let spared = usize::from(world.options.trash_s > 0 && world.options.seed % 8 < 4);
     for name in world.names(Role::Chunkserver).into_iter().skip(spared) {
-        world.disks(&name).iter().for_each(|disk| disk.leave_free(bytes, ""));
+        for disk in world.disks(&name) {
+            match limit {
+                Limit::Capacity => disk.leave_free(bytes, ""),
+                Limit::Quota => disk.leave_quota(bytes, ""),
+            }
+        }
     }
 }
 

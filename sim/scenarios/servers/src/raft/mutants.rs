@@ -34,9 +34,9 @@ pub(super) const ALL: &[Planted] = planted! {
         "the target of a handover does not stand again when the followers' promises end";
     UNFIT_LEADER_KEEPS_LEADING in [grey_masters 2]:
         "a leader that is slow or cut off from its clients continues to lead";
-    LEADERSHIP_FLAPS in [grey_masters 13]:
+    LEADERSHIP_FLAPS in [grey_masters 14]:
         "a master that has handed over does so again without a rest";
-    UNEVEN_SYNCS_DEPOSE_LEADER in [grey_masters 13]:
+    UNEVEN_SYNCS_DEPOSE_LEADER in [grey_masters 14]:
         "a leader gives way at each slow sync, although the other disks stall as often";
     LEADER_YIELDS_TO_SLOWING_DISK in [disks_slow_in_turn 2]:
         "a slow leader hands over to a master whose disk has just become as slow";
@@ -44,33 +44,35 @@ pub(super) const ALL: &[Planted] = planted! {
         "a leader completes a handover although its successor has meanwhile turned out no fitter";
     REST_HIDES_NEW_FAULT in [fault_during_rest 2]:
         "a master that has handed over for one fault keeps leading with another";
-    WRONG_CLOCKS_KEEP_UNFIT_LEADER in [grey_masters 15]:
+    WRONG_CLOCKS_KEEP_UNFIT_LEADER in [grey_masters 16]:
         "an unfit leader stays, because the clocks of the other masters are wrong";
-    COMMAND_DEPOSES_LEADER in [grey_masters 13]:
+    COMMAND_DEPOSES_LEADER in [grey_masters 14]:
         "a command that ends before it has reached a far leader makes that one hand over";
     SHORTAGE_FENCES_LOG in [grey_masters 3]:
         "a master ends if it has no space or descriptor for a log segment";
-    FULL_LOG_BLOCKS_HANDOVER in [grey_masters 13]:
+    REFUSED_WRITE_FENCES_LOG in [grey_masters 14]:
+        "a master exits because its quota refuses to overwrite the log";
+    FULL_LOG_BLOCKS_HANDOVER in [grey_masters 14]:
         "a leader whose log has no segment cannot hand over, because a proposal waits for one";
-    FULL_FOLLOWERS_IGNORED in [grey_masters 13]:
+    FULL_FOLLOWERS_IGNORED in [grey_masters 14]:
         "the leader admits growth although no quorum has room";
-    SNAPSHOT_BLOCKS_REMOVALS in [grey_masters 13]:
+    SNAPSHOT_BLOCKS_REMOVALS in [grey_masters 14]:
         "a full leader refuses all removals while a user's snapshot exists";
-    VOTE_DEADLINE_TOO_SHORT in [grey_masters 13]:
+    VOTE_DEADLINE_TOO_SHORT in [grey_masters 14]:
         "a candidate waits for a vote for less time than slow disks need";
-    SLOW_ELECTION_BEGINS_ANEW in [grey_masters 78]:
+    SLOW_ELECTION_BEGINS_ANEW in [grey_masters 84]:
         "masters stand again while an election waits for their disks";
-    SLOW_SYNC_BLOCKS_MASTER in [grey_masters 39]:
+    SLOW_SYNC_BLOCKS_MASTER in [grey_masters 42]:
         "a master stands still during each sync of a slow disk";
     BUSY_FOLLOWER_SEEMS_DEAD in [disks_slow_in_turn 2]:
         "a follower answers no heartbeat during a slow sync";
-    REPEAT_WAITS_FOR_COMMIT in [grey_masters 39]:
+    REPEAT_WAITS_FOR_COMMIT in [grey_masters 42]:
         "a repeated call waits for a commit that outlasts the caller's deadline";
     STATES_NOT_COMPARED in [grey_masters 5]:
         "a master does not compare its state hash with the others";
     TABLES_NOT_SCRUBBED in [cold_rot 4]:
         "a master does not scrub its tables";
-    CORRUPT_MASTER_KEEPS_LEADING in [grey_masters 39]:
+    CORRUPT_MASTER_KEEPS_LEADING in [grey_masters 42]:
         "a quarantined master stays the leader";
     HELD_RULES_RAISED in [upgrade 2]:
         "the leader raises the rules although the upgrade is held";
