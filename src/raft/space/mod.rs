@@ -221,8 +221,8 @@ impl Space {
             let wanted = self.segment_bytes + needs.checkpoint_bytes;
             // Half of the wanted size is enough, so that space does not stay low for much longer
             // than necessary. If the table file has free pages inside, the rest of the disk may
-            // never have more room, so one block is enough.
-            let least = if needs.checkpoint_bytes > 0 { wanted / 2 } else { BLOCK_BYTES as u64 };
+            // never have room again, so even an empty reserve will do.
+            let least = if needs.checkpoint_bytes > 0 { wanted / 2 } else { 0 };
             self.create_reserve(available.min(wanted), least).await;
         }
         self.state.free.store(free, Ordering::Relaxed);

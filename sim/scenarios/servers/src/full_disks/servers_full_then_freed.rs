@@ -114,7 +114,8 @@ async fn fill_and_remove(machine: &Machine, mounts: &[Arc<Client>; 2], round: us
     let full = plan::strikes(FaultClass::FullDisk);
     let writers = (0..WRITERS * 2).map(|writer| (&mounts[writer % 2], format!("{round}-{writer}")));
     let writers: Vec<_> = writers.collect();
-    if full {
+    // A quota stays as it is.
+    if full && (limit == Limit::Capacity || round == 0) {
         leave_free(&machine.world(), FREE_BYTES, limit);
     }
     let filled = join_all(writers.iter().map(|(client, name)| fill(client, name, full))).await;
