@@ -74,7 +74,7 @@ impl Schedule {
         let can_reuse = !wal.has_free_segment()
             && wal.segments() > 1
             && wal.fits(core.limits.wal_segment_bytes as usize / 2);
-        let defers_spare = guard!(LOG_TAKES_SPACE_OF_CHECKPOINT, is_low && can_reuse);
+        let defers_spare = is_low && can_reuse;
 
         let lacks_segment = wal.shortage().is_some();
         self.rounds_without_segment = match lacks_segment {

@@ -11,6 +11,7 @@
 //! | if another program fills the disk, at any call, the checkpoint only comes later; readers continue | the model |
 //! | a long read of old rows returns these rows to its end, also if a checkpoint meets a full disk | the model |
 //! | on a full disk, checkpoints succeed while most of the file is unused, and survive a crash | the model |
+//! | failed checkpoints take no disk space in the end | the disk's count of blocks |
 //! | a checkpoint that fails again and again leaves no files open | the disk's count of handles |
 //! | the space for pending changes does not shrink when their checkpoint begins | the space before |
 //! | tables that have opened survive the loss of any one slot of the file's own metadata | injected rot |
@@ -32,6 +33,8 @@ const PATH: &str = "tables.redb";
 /// The blocks 1 to 4 of the file are slots: two for redb's header, two for the CRCs of the first
 /// blocks.
 const SLOTS: u64 = 4;
+/// The head and the slots of a file of some MiB take no more.
+const FRAME_BYTES_MAX: u64 = 9 * BLOCK_BYTES as u64;
 
 struct TestTable;
 
@@ -522,6 +525,11 @@ pub fn full_with_unused_pages(seed: u64) -> Result<(), String> {
     tables.churn_on_full(seed).map_err(say)?;
     let changes = disk.counters().changes - changes_before;
 
+    let uncounted = disk.allocated(PATH).saturating_sub(tables.db.file_bytes());
+    if uncounted > FRAME_BYTES_MAX {
+        return Err(say(format!("failed checkpoints have left {uncounted} bytes behind")));
+    }
+
     let mut rng = Rng::new(seed).fork("crashes");
     for _ in 0..4 {
         let (disk, mut tables) = mostly_unused(seed).map_err(say)?;
@@ -541,7 +549,10 @@ pub fn full_with_unused_pages(seed: u64) -> Result<(), String> {
 /// commit has freed the reader's pages yet.
 fn mostly_unused(seed: u64) -> Result<(Arc<SimDisk>, ModelledTables), String> {
     let disk = fresh(seed);
-    let mut tables = ModelledTables::open(disk.handle(1), limits(0), &[&EMPTY])?;
+    // With much slack, the size of the rows does not show that the file has unused pages.
+    let table_slack_bytes = if seed % 4 < 2 { limits(0).table_slack_bytes } else { 16 << 20 };
+    let limits = Limits { table_slack_bytes, ..limits(0) };
+    let mut tables = ModelledTables::open(disk.handle(1), limits, &[&EMPTY])?;
     let rows = 100 + Rng::new(seed).index(200);
     let puts = (0..rows).map(|name| Step::Put(0, name, 1500));
     let steps = Vec::from_iter(puts.chain([Step::Checkpoint]));

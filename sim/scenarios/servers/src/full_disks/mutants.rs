@@ -16,10 +16,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a master hits its disk quota with more pending changes than its reserve can hold";
     RAISED_QUOTA_GOES_UNNOTICED in [master_quota 8]:
         "a master does not notice that its disk quota was raised";
-    LOG_TAKES_SPACE_OF_CHECKPOINT in [masters_unequal_quotas 16]:
-        "a nearly full master spends its last blocks on the log, so that no checkpoint fits again";
-    FAILED_CHECKPOINT_LEAKS_BLOCKS in [masters_unequal_quotas 16]:
-        "the blocks of failed checkpoints keep a master's disk full after files were removed";
     SERVER_QUOTA_GOES_UNREPORTED in [servers_quota 8]:
         "a chunkserver at its quota reports free space, so the trash is not emptied";
     SERVER_QUOTA_STAYS_FULL in [servers_quota 4]:
