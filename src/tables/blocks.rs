@@ -157,12 +157,6 @@ impl Blocks {
         self.state.lock().crcs.get(block as usize).is_some_and(|crc| *crc != 0)
     }
 
-    /// The blocks that count as never written, in ascending order.
-    pub(super) fn unwritten(&self) -> Vec<u64> {
-        let state = self.state.lock();
-        (1..).zip(&state.crcs[1..]).filter(|(_, crc)| **crc == 0).map(|(block, _)| block).collect()
-    }
-
     /// Frees the disk space of blocks that redb does not use, given in ascending order. They count
     /// as never written afterwards.
     pub(super) fn punch(&self, unused: &[u64]) -> io::Result<()> {

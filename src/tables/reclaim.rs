@@ -7,14 +7,11 @@
 //! redb does not list its free pages. But it writes only to free pages, so a transaction that inserts
 //! filler rows reveals them. That transaction writes nothing to the file, and is never committed.
 //! Punching its pages is as safe as letting it write them.
-//!
-//! The blocks of a failed checkpoint count as never written, but take disk space. They are punched too.
 
 use super::TableError;
 use super::blocks::Blocks;
 use super::fault::Fault;
 use super::layout::BLOCK;
-use mooseng_core::guard;
 use mooseng_core::limits::BLOCK_BYTES;
 use mooseng_core::seam::{Disk, Mutex, OpenMode};
 use redb::{
@@ -36,12 +33,7 @@ pub(super) fn punch_unused(disk: &dyn Disk, path: &str, bytes: u64) -> Result<()
     let file = fault.note(disk.open(path, OpenMode::Write)).map_err(io_error)?;
     let blocks = Arc::new(Blocks::open(file, fault.clone()).map_err(io_error)?);
 
-    let mut unused = find_unused(blocks.clone(), bytes).map_err(|error| fault.error(error))?;
-    if guard!(FAILED_CHECKPOINT_LEAKS_BLOCKS, true) {
-        unused.extend(blocks.unwritten());
-        unused.sort_unstable();
-        unused.dedup();
-    }
+    let unused = find_unused(blocks.clone(), bytes).map_err(|error| fault.error(error))?;
     blocks.punch(&unused).map_err(io_error)
 }
 

@@ -12,8 +12,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "recovery cuts a damaged log as if its tail were torn";
     SEGMENT_NAME_NOT_SYNCED in [wal_model 20]:
         "a new log segment's name is not synced";
-    FAILED_CHECKPOINT_LEAKS_BLOCKS in [tables_unused_pages 8]:
-        "the blocks of failed checkpoints take disk space that the master does not count";
     UNUSED_PAGES_KEEP_THEIR_BLOCKS in [tables_unused_pages 8]:
         "on a full disk a checkpoint fails for ever, although most of the table file is unused";
     CHECKPOINT_BEFORE_FSYNC in [tables_model 6]:

@@ -459,12 +459,6 @@ impl SimDisk {
         Some(state.content(number).written().to_vec())
     }
 
-    /// The disk space that a file takes, bytes.
-    pub fn allocated(&self, path: &str) -> u64 {
-        let mut state = self.state();
-        state.file_at(path).map_or(0, |number| state.content(number).allocated())
-    }
-
     /// How many handles of a file are open.
     pub fn handles(&self, path: &str) -> u32 {
         let state = self.state();

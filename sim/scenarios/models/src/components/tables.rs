@@ -11,7 +11,6 @@
 //! | if another program fills the disk, at any call, the checkpoint only comes later; readers continue | the model |
 //! | a long read of old rows returns these rows to its end, also if a checkpoint meets a full disk | the model |
 //! | on a full disk, checkpoints succeed while most of the file is unused, and survive a crash | the model |
-//! | failed checkpoints take no disk space in the end | the disk's count of blocks |
 //! | a checkpoint that fails again and again leaves no files open | the disk's count of handles |
 //! | the space for pending changes does not shrink when their checkpoint begins | the space before |
 //! | tables that have opened survive the loss of any one slot of the file's own metadata | injected rot |
@@ -33,8 +32,6 @@ const PATH: &str = "tables.redb";
 /// The blocks 1 to 4 of the file are slots: two for redb's header, two for the CRCs of the first
 /// blocks.
 const SLOTS: u64 = 4;
-/// The head and the slots of a file of some MiB take no more.
-const FRAME_BYTES_MAX: u64 = 9 * BLOCK_BYTES as u64;
 
 struct TestTable;
 
@@ -524,11 +521,6 @@ pub fn full_with_unused_pages(seed: u64) -> Result<(), String> {
     let changes_before = disk.counters().changes;
     tables.churn_on_full(seed).map_err(say)?;
     let changes = disk.counters().changes - changes_before;
-
-    let uncounted = disk.allocated(PATH).saturating_sub(tables.db.file_bytes());
-    if uncounted > FRAME_BYTES_MAX {
-        return Err(say(format!("failed checkpoints have left {uncounted} bytes behind")));
-    }
 
     let mut rng = Rng::new(seed).fork("crashes");
     for _ in 0..4 {

@@ -147,8 +147,9 @@ const FILES_MAX: u32 = 20_000;
 const SHARED_MAX: usize = 350;
 /// With so many files, the worst case of most checkpoints needs more than [`BACKLOG_ROOM_BYTES`].
 const BACKLOG_FILES: u64 = 400;
-/// Enough for such a checkpoint as it really is, and afterwards for the reserve and a log segment.
-const BACKLOG_ROOM_BYTES: u64 = 560 << 10;
+/// Enough for such a checkpoint as it really is, and afterwards for the reserve and a log segment. The
+/// master also returns one of its two free segments.
+const BACKLOG_ROOM_BYTES: u64 = 496 << 10;
 /// The only step of the scenario: the client is done.
 const DONE: u8 = 1;
 
