@@ -284,13 +284,40 @@ impl Filler {
 
         self.block_backlog().await;
 
-        // Removals in one batch change many rows with little log, so the log asks for no checkpoint.
+        self.remove_in_one_batch().await;
+        self.block_backlog().await;
+
+        self.remove_in_one_batch().await;
+        self.block_idle_backlog().await;
+
+        self.read_all().await;
+    }
+
+    /// Changes many rows with little log, so the log asks for no checkpoint.
+    async fn remove_in_one_batch(&mut self) {
         let removed = Vec::from_iter(self.files.drain(..50));
         join_all(removed.iter().map(|(name, _)| self.remove(name))).await;
         calm(self.client.fsync_dir(ROOT).await);
-        self.block_backlog().await;
+    }
 
-        self.read_all().await;
+    /// Another program takes most of the masters' free space. Returns their disks.
+    fn leave_backlog_room(&self) -> Vec<Arc<SimDisk>> {
+        let world = self.machine.world();
+        let disks = Vec::from_iter(
+            world.names(Role::Master).iter().map(|name| world.disks(name)[0].clone()),
+        );
+        disks.iter().for_each(|disk| disk.leave_free(BACKLOG_ROOM_BYTES, RESERVE));
+        stats::count("little left beside pending changes");
+        disks
+    }
+
+    /// O7: the shortage ends although no client makes the log grow.
+    async fn block_idle_backlog(&mut self) {
+        let disks = self.leave_backlog_room();
+        // The masters purge the removed files after some seconds, which blocks a second checkpoint.
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        calm(self.create().await);
+        disks.iter().for_each(|disk| disk.relieve());
     }
 
     /// Another program takes most of the free space for a while. Files can be made meanwhile.
@@ -300,12 +327,7 @@ impl Filler {
         let new = NewNode { kind: FileKind::Directory, mode: 0o755, uid: 0, gid: 0, rdev: 0 };
         let dir = InodeId(calm(self.client.mkdir(ROOT, name.as_bytes(), new).await).inode);
 
-        let world = self.machine.world();
-        let disks = Vec::from_iter(
-            world.names(Role::Master).iter().map(|name| world.disks(name)[0].clone()),
-        );
-        disks.iter().for_each(|disk| disk.leave_free(BACKLOG_ROOM_BYTES, RESERVE));
-        stats::count("little left beside pending changes");
+        let disks = self.leave_backlog_room();
 
         // The client answers the first of these early, and must not lose them.
         for _ in 0..50 {

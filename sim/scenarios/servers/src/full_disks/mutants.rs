@@ -7,7 +7,7 @@ pub(super) const ALL: &[Planted] = planted! {
     FULL_OVERLAY_WAITS_FOR_SPACE in [master_full_overlay 8]:
         "on a full disk, removals wait for a checkpoint that waits for free space";
     BLOCKED_CHECKPOINT_IS_NEVER_TRIED in [master_full_backlog 4]:
-        "the log fills the disk while a checkpoint that would fit waits for more space";
+        "an idle master refuses new files while a checkpoint that would fit waits for more space";
     BRIEF_SHORTAGE_ENDS_SESSION in [master_full_backlog 8]:
         "a mount loses its early answers while a master waits for one checkpoint";
     PHANTOM_SPACE_COUNTS_AS_FREE in [master_full_early 8]:
