@@ -77,11 +77,25 @@ pub struct Core {
 impl Core {
     /// The leader that this node knows, and its address.
     pub fn leader(&self) -> Option<(NodeId, String)> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let leader = metrics.current_leader?;
-        let master = metrics.membership_config.membership().get_node(&leader)?;
-        Some((NodeId(leader), self.pool.trust().routes().master(leader, &master.address)))
+        let leader = self.raft.metrics().borrow_watched().current_leader?;
+        self.with_address(leader)
+    }
+
+    /// As [`Core::leader`], but also a leader that openraft does not know yet. It learns nothing while
+    /// the log waits for the disk.
+    pub fn latest_leader(&self) -> Option<(NodeId, String)> {
+        let heard = self.peers.contact.highest_vote();
+        let is_news = heard.committed && heard > self.raft.metrics().borrow_watched().vote;
+        if guard!(WAITING_MASTER_DENIES_LEADER, is_news) {
+            return self.with_address(heard.leader_id.node_id);
+        }
+        self.leader()
+    }
+
+    fn with_address(&self, node: u64) -> Option<(NodeId, String)> {
+        let members = self.membership();
+        let master = members.membership().get_node(&node)?;
+        Some((NodeId(node), self.pool.trust().routes().master(node, &master.address)))
     }
 
     /// The refusal of a proposal or read by a node that does not lead. It names the leader if

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 const BLOCKED_CHECKPOINT_BEATS: u32 = 20;
 
 /// While the next segment cannot be created, only one of so many rounds tries to prepare it.
-const ROUNDS_PER_FAILED_SEGMENT: u32 = 16;
+const ROUNDS_PER_RETRY: u32 = 16;
 
 /// Runs until the node stops.
 pub async fn run(core: Arc<Core>, mut space: Space) {
@@ -78,7 +78,7 @@ impl Schedule {
 
         let lacks_segment = wal.shortage().is_some();
         self.rounds_without_segment = match lacks_segment {
-            true => (self.rounds_without_segment + 1) % ROUNDS_PER_FAILED_SEGMENT,
+            true => (self.rounds_without_segment + 1) % ROUNDS_PER_RETRY,
             false => 0,
         };
         let prepares = self.rounds_without_segment == 0 && !defers_spare;

@@ -205,6 +205,7 @@ impl Store {
             // to recover it.
             Err(error) if seam::is_full(&error) => {
                 mark!("store: no room to recover a replica");
+                self.quota.suspect();
                 progress.durable = progress.recorded;
                 progress.fault = Fault::Unread;
             }

@@ -109,7 +109,9 @@ impl Admin {
 
     /// Carries out a call on the leader, which may be this master.
     async fn call(&self, call: Call) -> Result<Answer, Failure> {
-        if must_lead(&self.shared).is_ok() {
+        let leader = self.shared.raft.latest_leader();
+        let is_deposed = leader.as_ref().is_some_and(|(node, _)| *node != self.shared.raft.node());
+        if must_lead(&self.shared).is_ok() && !is_deposed {
             // The box keeps the futures of all callers small, and their types shallow.
             let carry_out = Box::pin(self.caller.carry_out(&self.shared, call, &self.user));
             let panicked = |panic| {
@@ -121,7 +123,7 @@ impl Admin {
             self.caller.vet_on_follower(&self.shared, &call)?;
             return Ok(Answer::Masters(orders::carry_out(&self.shared, request).await?));
         }
-        let Some((node, address)) = self.shared.raft.leader() else {
+        let Some((node, address)) = leader else {
             return Err(Failure::new(
                 Code::Unavailable,
                 "no leader is known: check that a quorum of masters is running",

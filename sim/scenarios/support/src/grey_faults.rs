@@ -421,6 +421,20 @@ impl Witness {
         if self.voters().len() >= 3 {
             self.is_served(SERVED, "beside a master that cannot write").await;
             self.works_during(sleep(lasts)).await;
+
+            // Otherwise its status would say that there is no leader.
+            let knows_leader = || {
+                // The victim may still be the leader of an old term.
+                let nodes = self.voters().into_iter().map(|name| self.node(&name));
+                let leading = nodes.filter(|node| node.is_leader()).max_by_key(|node| node.term());
+                let leader = leading.map(|node| node.node());
+                let known = self.node(victim).latest_leader().map(|(node, _)| node);
+                if leader.is_some() && known == leader {
+                    return Ok(());
+                }
+                Err(format!("{victim} takes {known:?} for the leader, not {leader:?}"))
+            };
+            self.works_until(SERVED, knows_leader).await;
         } else {
             _ = timeout(lasts, self.commit(1)).await;
         }

@@ -52,6 +52,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a master ends if it has no space or descriptor for a log segment";
     REFUSED_WRITE_FENCES_LOG in [grey_masters 14]:
         "a master exits because its quota refuses to overwrite the log";
+    WAITING_MASTER_DENIES_LEADER in [grey_masters 84]:
+        "a master whose log waits for space answers the status alone, and reports no leader";
     FULL_LOG_BLOCKS_HANDOVER in [grey_masters 14]:
         "a leader whose log has no segment cannot hand over, because a proposal waits for one";
     FULL_FOLLOWERS_IGNORED in [grey_masters 14]:
