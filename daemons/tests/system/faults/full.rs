@@ -459,10 +459,14 @@ fn a_master_without_a_free_block_loses_nothing() {
     let files: Vec<_> =
         (0..300).map(|number| (number, mount.path(&format!("f{number}")))).collect();
     files.iter().for_each(|(number, path)| store(path, *number, 4000).unwrap());
-    cluster.images[0].fill();
-    // The master then frees its reserve. The other program takes that space too.
-    pause(500);
-    cluster.images[0].fill();
+    // The master frees its headroom, and then its reserve. The other program takes all of that.
+    let reserve = cluster.master_dir(0).join(mooseng_raft::RESERVE);
+    until("the master has no space to free", 30, || {
+        let had_reserve = reserve.exists();
+        pause(500);
+        cluster.images[0].fill();
+        (!had_reserve && !reserve.exists()).then_some(())
+    });
     fill_master(&mount);
     let refused = std::fs::create_dir(mount.path("dir")).unwrap_err();
     assert_eq!(refused.raw_os_error(), Some(enospc()), "{refused}");
