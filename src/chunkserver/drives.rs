@@ -93,6 +93,7 @@ impl Drive {
             free_bytes: load.free,
             free_inodes: load.free_inodes,
             failed: load.failed,
+            refuses_changes: load.refuses_changes,
             fault: self.store().fault().to_owned(),
             replicas: load.replicas,
             path: self.store().describe(),

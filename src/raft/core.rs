@@ -241,7 +241,8 @@ impl Core {
         let db = inner.machine.db();
         SpaceNeeds {
             log_is_low,
-            checkpoint_lacks_space: self.shared.checkpoint_lacks_space.load(Ordering::Relaxed),
+            tables_lack_space: self.shared.checkpoint_lacks_space.load(Ordering::Relaxed)
+                || db.is_discarded(),
             checkpoint_bytes: db.least_checkpoint_bytes(),
             pending_bytes: db.pending_checkpoint_bytes(),
             promised_bytes: self.space.promised_bytes(),
@@ -269,7 +270,7 @@ impl Core {
         }
     }
 
-    fn log_is_low(&self) -> bool {
+    pub(super) fn log_is_low(&self) -> bool {
         self.log.with_wal(|wal| wal.space_is_low())
     }
 

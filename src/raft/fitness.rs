@@ -60,7 +60,7 @@ fn tables_rank(fitness: &pb::Fitness) -> u8 {
     match fitness.tables() {
         TablesState::Sound => 0,
         TablesState::Disputed | TablesState::Damaged => 1,
-        TablesState::Corrupt | TablesState::Halted => 2,
+        TablesState::Corrupt | TablesState::Halted | TablesState::Discarded => 2,
     }
 }
 

@@ -5,6 +5,7 @@
 
 use super::contact::is_majority;
 use super::core::Core;
+use super::discard::Stall;
 use super::integrity::Cause;
 use super::members::Member;
 use futures_util::future::join_all;
@@ -100,6 +101,7 @@ impl Tally {
 
 /// Runs for the life of the node.
 pub async fn run(core: Arc<Core>) {
+    let mut stall = Stall::default();
     loop {
         tokio::time::sleep(PAUSE).await;
         core.drop_idle_copies().await;
@@ -111,6 +113,7 @@ pub async fn run(core: Arc<Core>) {
         if guard!(STATES_NOT_COMPARED, !core.is_quarantined()) {
             judge(&core, &answers).await;
         }
+        stall.review(&core, &answers).await;
     }
 }
 
@@ -168,11 +171,13 @@ impl Core {
             }
         }
 
-        let index = index.min(self.applied().0);
+        let applied = self.applied().0;
+        let copy_bytes = self.shared.lock().machine.db().snapshot_bytes();
+        let index = index.min(applied);
         let (index, state_hash) = self.hash_at(index).map_or((0, 0), |hash| (index, hash));
         let holds_rules = self.has_hold_file().map_err(failed)?;
         let report = Some(pb::MasterReport { holds_rules, ..self.report() });
-        Ok(pb::InspectReply { report, index, state_hash })
+        Ok(pb::InspectReply { report, index, state_hash, applied, copy_bytes })
     }
 
     /// Calls all other members, and notes their fitness.

@@ -19,6 +19,15 @@ pub enum Cause {
     Outvoted,
     /// A log entry cannot be applied.
     Entry,
+    /// The tables were discarded to make room for current ones.
+    Space,
+}
+
+impl Cause {
+    /// Whether the content of the tables is wrong.
+    pub fn is_corruption(self) -> bool {
+        matches!(self, Cause::Damage | Cause::Outvoted)
+    }
 }
 
 /// A reason for a quarantine.
@@ -114,7 +123,10 @@ impl Integrity {
         let notes = &mut *self.notes.lock();
         if let Some(finding) = notes.quarantine.take_if(|_| notes.is_replaced) {
             mark!("raft: quarantine ended");
-            notes.note_repair(finding.text);
+            match finding.cause {
+                Cause::Space => tracing::info!("this master has current metadata again"),
+                _ => notes.note_repair(finding.text),
+            }
             self.is_quarantined.store(false, Ordering::Relaxed);
         }
     }
@@ -182,6 +194,7 @@ impl Integrity {
         let notes = self.notes.lock();
         match &notes.quarantine {
             Some(Finding { cause: Cause::Entry, .. }) => TablesState::Halted,
+            Some(Finding { cause: Cause::Space, .. }) => TablesState::Discarded,
             Some(_) => TablesState::Corrupt,
             None if notes.dispute.is_some() => TablesState::Disputed,
             None if notes.damage.is_some() => TablesState::Damaged,

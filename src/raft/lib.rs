@@ -14,7 +14,7 @@
 //! `inspect` find the damage, and `quarantine` and `rebuild` repair it.
 //!
 //! **A full disk.** The module `space` decides when the leader may propose only commands that free
-//! space.
+//! space. The module `discard` makes room for a snapshot on a follower that has fallen behind.
 
 // The unit tests run in the real world.
 #![cfg(not(all(test, feature = "sim")))]
@@ -28,6 +28,7 @@ mod clocks;
 mod contact;
 mod copies;
 mod core;
+mod discard;
 mod elections;
 mod epoch;
 mod export;
@@ -397,7 +398,7 @@ impl RaftNode {
     /// Damage to the tables that this master has not repaired.
     pub fn corruption(&self) -> Option<String> {
         let finding = self.core.shared.integrity.finding();
-        let damage = finding.filter(|finding| finding.cause != integrity::Cause::Entry);
+        let damage = finding.filter(|finding| finding.cause.is_corruption());
         damage.map(|finding| finding.text).or(self.core.shared.lock().machine.db().corruption())
     }
 

@@ -116,6 +116,8 @@ pub struct Shared {
     pub pressed: AtomicBool,
     /// Whether the checkpoint under way has found the disk full.
     pub checkpoint_lacks_space: AtomicBool,
+    /// Whether a snapshot or a copy has found the disk full since the module `discard` last looked.
+    pub copy_lacks_space: AtomicBool,
     operations: AtomicU64,
     /// Number of the rules that the last command was applied by.
     rules: AtomicU32,
@@ -170,6 +172,7 @@ impl Shared {
             running: AtomicBool::new(false),
             pressed: AtomicBool::new(false),
             checkpoint_lacks_space: AtomicBool::new(false),
+            copy_lacks_space: AtomicBool::new(false),
             cache_bytes: limits.redb_cache_bytes,
             operations: AtomicU64::new(0),
             rules: AtomicU32::new(rules),
@@ -370,6 +373,14 @@ impl Shared {
         Some((checkpoint, last, members))
     }
 
+    /// Lets the log be purged up to the committed entry `last`, because there are no tables that it
+    /// could continue.
+    pub fn release_log(&self, inner: &mut Inner, last: LogId) {
+        // openraft uses the membership of a snapshot only if it sends or installs that snapshot.
+        let members = inner.members.clone();
+        self.set_durable(inner, last, members);
+    }
+
     /// Notes that a checkpoint or a received snapshot with this last entry is durable.
     fn set_durable(&self, inner: &mut Inner, last: LogId, members: Members) {
         // A checkpoint may finish after a newer snapshot has replaced the tables.
@@ -489,6 +500,7 @@ impl Builder {
     async fn write(&self, checkpoint: Checkpoint) -> io::Result<Option<Finished>> {
         let mut checkpoint = Box::new(checkpoint);
         let mut backoff = Backoff::constant(FULL_PAUSE);
+        let mut is_first = true;
         loop {
             let write = move || {
                 let written = checkpoint.write();
@@ -502,7 +514,9 @@ impl Builder {
                 Ok(finished) => return Ok(Some(finished)),
                 Err(error) if error.is_full() => {
                     mark!("raft: checkpoint tried again");
-                    tracing::warn!("a checkpoint is waiting for disk space: {error}");
+                    if std::mem::take(&mut is_first) {
+                        tracing::warn!("a checkpoint is waiting for disk space: {error}");
+                    }
                 }
                 Err(error) if guard!(SHORTAGE_FENCES_LOG, error.is_out_of_files()) => {
                     mark!("raft: checkpoint waits for a descriptor");

@@ -19,6 +19,7 @@ const ROUNDS_PER_RETRY: u32 = 16;
 /// Runs until the node stops.
 pub async fn run(core: Arc<Core>, mut space: Space) {
     let mut schedule = Schedule::default();
+    space.keep_ballast().await;
     space.update(core.needs()).await;
     loop {
         tokio::select! {

@@ -14,6 +14,7 @@ use mooseng_core::{guard, mark};
 use mooseng_tables::{Db, Read, TableError};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The marker file. It holds the finding as text.
@@ -95,6 +96,7 @@ async fn repair(core: &Core, may_restart_help: bool) -> Result<(), String> {
             Err(obstacle) => {
                 // Such an attempt has loaded another master and filled this disk in vain.
                 pause = if obstacle.is_disk_full() { PAUSE_MAX.min(pause * 2) } else { PAUSE };
+                core.shared.copy_lacks_space.fetch_or(obstacle.is_disk_full(), Ordering::Relaxed);
                 integrity.note_obstacle(obstacle.to_string());
             }
         }
@@ -114,6 +116,8 @@ async fn record(core: &Core, finding: &Finding) {
         Cause::Outvoted => format!("{OUTVOTED}{}", finding.text),
         // The tables on the disk are from before the entry, and a fixed program can apply it.
         Cause::Entry => return,
+        // The next start finds no tables, and fetches a copy.
+        Cause::Space => return,
     };
     let disk = core.disk.clone();
     let write = move || {

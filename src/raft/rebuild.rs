@@ -109,7 +109,7 @@ async fn replace_from(core: &Core, source: &Source<'_>, node: NodeId) -> Result<
     vet(core, &first).await?;
 
     // The snapshots of the leader use the same file, so none is installed from here on.
-    core.abandon_receiving().await;
+    drop(core.abandon_receiving().await);
     let begin = {
         let shared = shared.clone();
         move || shared.lock().machine.db().begin_install()

@@ -3,7 +3,7 @@
 //! **A snapshot on a full disk.** This master writes the rows of a snapshot to a file of their own,
 //! and passes the snapshot to openraft only when all rows are durable. If the disk has no room for
 //! them, this master refuses the snapshot and keeps its state, and the leader sends a newer
-//! snapshot later.
+//! snapshot later. If that goes on, the module `discard` makes room.
 
 use super::core::Core;
 use super::machine::{Shared, SnapshotBody, checkpoint_meta, describe};
@@ -25,6 +25,7 @@ use openraft::entry::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendError};
 use openraft::rt::WatchReceiver;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{MutexGuard, oneshot};
 use tokio::task::JoinHandle;
@@ -84,7 +85,9 @@ fn snapshot_refusal(error: &TableError) -> Refusal {
         }
         _ => RefusalCode::DiskFailed,
     };
-    tracing::warn!("cannot receive a snapshot; the leader will send a newer one: {error}");
+    if code != RefusalCode::NoSpace {
+        tracing::warn!("cannot receive a snapshot; the leader will send a newer one: {error}");
+    }
     Refusal::new(code, error.to_string())
 }
 
@@ -129,7 +132,12 @@ impl Core {
                 self.handle_vote(peer, &request).await
             }
             calls::RaftAppend::METHOD => self.handle_append(peer, &request).await,
-            calls::RaftSnapshot::METHOD => self.handle_snapshot(peer, &request).await,
+            calls::RaftSnapshot::METHOD => {
+                self.handle_snapshot(peer, &request).await.inspect_err(|refusal| {
+                    let is_full = refusal.code == RefusalCode::NoSpace;
+                    self.shared.copy_lacks_space.fetch_or(is_full, Ordering::Relaxed);
+                })
+            }
             calls::StandForElection::METHOD => self.handle_stand(peer, &request).await,
             calls::Committed::METHOD => self.handle_committed(peer, &request).await,
             calls::Join::METHOD => self.handle_join(peer, &request).await,
@@ -389,7 +397,9 @@ impl Core {
         };
         let install = self.shared.work.run(begin).await.ok_or_else(stopping)?;
         let install = install.map_err(|error| snapshot_refusal(&error))?;
-        tracing::info!("receiving a metadata snapshot from the leader");
+        if !self.shared.copy_lacks_space.load(Ordering::Relaxed) {
+            tracing::info!("receiving a metadata snapshot from the leader");
+        }
         *receiving = Receiving {
             id: id.to_owned(),
             install: Some(Box::new(install)),
@@ -412,12 +422,14 @@ impl Core {
         }
     }
 
-    /// Drops an unfinished snapshot, whose sender may have given it up, so that its file is free.
-    pub(super) async fn abandon_receiving(&self) {
+    /// Drops an unfinished snapshot, whose sender may have given it up, so that its file is free. No
+    /// other one begins while the result is held.
+    pub(super) async fn abandon_receiving(&self) -> MutexGuard<'_, Receiving> {
         let mut receiving = self.receiving.lock().await;
         let _ = receiving.finish().await;
         let unfinished = std::mem::take(&mut *receiving).install;
         self.shared.work.run(move || drop(unfinished)).await;
+        receiving
     }
 
     /// Called while the node stops. Afterwards no received snapshot writes or removes files.

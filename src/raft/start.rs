@@ -68,7 +68,7 @@ pub async fn open_tables(
                 tracing::warn!("rebuilt the metadata from another master");
                 repaired = Some(match error {
                     StartError::Tables(error) => error.finding(),
-                    _ => "the metadata database was older than the log".to_owned(),
+                    _ => "the metadata database was missing or older than the log".to_owned(),
                 });
                 quarantine::remove_marker(&*config.disk);
                 suspicion = None;
@@ -98,6 +98,13 @@ fn open_fitting(config: &RaftConfig, wal: &Wal) -> Result<Tables, StartError> {
 
     let (applied, purged) = (last_applied(checkpoint.as_ref()), index_of(wal.purged()));
     if applied < purged {
+        if checkpoint.is_none() {
+            return Err(StartError::Lost(format!(
+                "{}: the metadata database is missing, and the log starts after entry {purged}; start \
+                 the other masters, so that this one can copy it; if that fails, {REPLACE}",
+                config.disk.describe(),
+            )));
+        }
         return Err(StartError::Lost(format!(
             "{}: the metadata database is at entry {applied}, but the log starts after entry \
              {purged}; {ROLLED_BACK}: {REPLACE}",

@@ -147,6 +147,8 @@ pub struct Load {
     pub free_inodes: Option<u64>,
     /// A write or a sync failed, or the disk does not answer.
     pub failed: bool,
+    /// Its quota is exhausted, and its filesystem needs space even to punch a hole.
+    pub refuses_changes: bool,
     /// Number of replicas on it.
     pub replicas: u64,
 }

@@ -6,6 +6,7 @@ use super::format::{
     self, BLOCK, BUILD_ENDING, CHUNKS, HEADER_BYTES, HeaderError, Recorded, ReplicaId,
 };
 use super::hang::Calls;
+use super::punch::hole_bytes;
 use super::replica::{Fault, Progress, Replica};
 use super::space::QuotaState;
 use super::superblock::{Claimed, DiskError};
@@ -70,6 +71,7 @@ impl Store {
     /// alone (invariant A2).
     pub fn open(claimed: Claimed, limits: Arc<Limits>) -> Result<Store, DiskError> {
         let store = Store {
+            quota: QuotaState::new(claimed.disk()),
             claimed,
             limits,
             replicas: Mutex::default(),
@@ -82,7 +84,6 @@ impl Store {
             is_lost: AtomicBool::new(false),
             errors: AtomicU64::new(0),
             last_space: Mutex::default(),
-            quota: QuotaState::default(),
             calls: Mutex::default(),
             hung: AtomicBool::new(false),
             syncs: AtomicU64::new(0),
@@ -91,6 +92,7 @@ impl Store {
             bad: Mutex::default(),
         };
         let examined = store.examine_all();
+        store.quota.hold_ballast();
         store.claimed.pulse().end();
         examined.map(|()| store)
     }
@@ -201,13 +203,15 @@ impl Store {
             // Too few descriptors or memory: the next attempt examines the file from the beginning.
             Err(error) if self.busy(&error).is_some() => return Err(ExamineError::Io(error)),
             Ok(true) => progress.recorded = progress.length,
-            // A full disk has not failed. The replica counts as damaged until `review` finds room
-            // to recover it.
+            // A full disk has not failed, and the blocks that count are intact.
             Err(error) if seam::is_full(&error) => {
                 mark!("store: no room to recover a replica");
                 self.quota.suspect();
                 progress.durable = progress.recorded;
-                progress.fault = Fault::Unread;
+                progress.awaits_recovery = true;
+                if !guard!(FULL_DISK_MAKES_REPLICA_DAMAGED, true) {
+                    progress.fault = Fault::Unread;
+                }
             }
             Ok(false) => {
                 progress.durable = progress.recorded;
@@ -224,19 +228,14 @@ impl Store {
         Ok(progress)
     }
 
-    /// Examines a replica again if its end could not be read or recovered when it was opened, and
+    /// Examines a replica again if its end could not be read when it was opened, and
     /// takes over the blocks that can be read by now. Returns the replica's length. Called by the
     /// [`Writer`](super::Writer).
     pub fn review(&self, id: ReplicaId) -> Result<u64, StoreError> {
         self.usable()?;
         let replica = self.found(id)?;
         if replica.progress().fault == Fault::Unread {
-            let loaded = self.load_replica(id).map_err(|error| {
-                let busy = error.io().and_then(|error| self.busy(error));
-                let read =
-                    || StoreError::Read(format!("{}/{}: {error}", self.describe(), id.path()));
-                busy.unwrap_or_else(read)
-            })?;
+            let loaded = self.reload_replica(id)?;
             if !loaded.corrupt() {
                 mark!("store: end of a replica read later");
                 self.lock_bad().remove(&id);
@@ -244,6 +243,37 @@ impl Store {
             replica.update(|progress| *progress = loaded);
         }
         Ok(replica.progress().length)
+    }
+
+    /// Recovers a replica for which the disk had no room at the start. Called before each change.
+    pub(super) fn finish_recovery(&self, replica: &Replica) -> Result<(), StoreError> {
+        if !replica.progress().awaits_recovery {
+            return Ok(());
+        }
+        self.usable()?;
+
+        let loaded = self.reload_replica(replica.id)?;
+        self.usable()?;
+        if loaded.corrupt() {
+            self.note_bad(replica);
+            return Err(StoreError::Corrupt(format!("replica {} is damaged", replica.id)));
+        }
+        if loaded.awaits_recovery {
+            return Err(StoreError::NoSpace(self.describe()));
+        }
+
+        mark!("store: replica recovered later");
+        replica.update(|progress| *progress = Progress { fault: progress.fault, ..loaded });
+        Ok(())
+    }
+
+    /// [`Store::load_replica`] for a request.
+    fn reload_replica(&self, id: ReplicaId) -> Result<Progress, StoreError> {
+        self.load_replica(id).map_err(|error| {
+            let busy = error.io().and_then(|error| self.busy(error));
+            let read = || StoreError::Read(format!("{}/{}: {error}", self.describe(), id.path()));
+            busy.unwrap_or_else(read)
+        })
     }
 
     /// Makes the blocks that were found durable, so that the durable length is the whole length.
@@ -342,7 +372,8 @@ impl Store {
         let Space { total, free_inodes, .. } = space;
         let has_inodes = free_inodes.is_none_or(|inodes| inodes >= INODES_FREE_MIN);
         let free = if failed || !has_inodes { 0 } else { free };
-        Load { disk: self.uuid(), total, free, free_inodes, failed, replicas }
+        let refuses_changes = self.quota.refuses_changes();
+        Load { disk: self.uuid(), total, free, free_inodes, failed, refuses_changes, replicas }
     }
 
     fn measure(&self) -> Space {
@@ -525,6 +556,7 @@ pub(super) struct Found {
     file_len: u64,
     /// End of the last block that has an entry in the CRC table. It may lie beyond `length`.
     table_end: u64,
+    hole_bytes: u64,
 }
 
 impl Found {
@@ -536,7 +568,8 @@ impl Found {
             sealed: self.sealed,
             named: true,
             fault: self.fault,
-            prewritten: 0,
+            hole_bytes: self.hole_bytes,
+            ..Progress::default()
         }
     }
 
@@ -631,6 +664,7 @@ fn look(file: &dyn DiskFile, id: ReplicaId) -> Result<Found, ExamineError> {
         damaged_header: header.is_none(),
         file_len,
         table_end: 0,
+        hole_bytes: if sealed { hole_bytes(file, synced) } else { 0 },
     };
     if !sealed && found.fault == Fault::None {
         verify_tail(file, id, whole.min(id.len_max()), &mut found);

@@ -41,7 +41,11 @@ impl Store {
             file.punch_hole(id.data_start() + hole.from, hole.end - hole.from)
                 .map_err(|e| self.fail("punch", e))?;
         }
-        file.sync_data().map_err(|e| self.fence("punch", &e))
+        file.sync_data().map_err(|e| self.fence("punch", &e))?;
+
+        let hole_bytes = hole_bytes(&*file, now.length);
+        replica.update(|progress| progress.hole_bytes = hole_bytes);
+        Ok(())
     }
 
     /// The ranges of a replica that its CRC table marks as holes.
@@ -76,4 +80,9 @@ impl Store {
         // A compressed disk needs room even to overwrite. The leader then repeats the command.
         file.write_at(id.crc_at(hole.start), &entries).map_err(|e| self.fail("holes", e))
     }
+}
+
+/// About how many bytes of a replica of this length take no disk space; 0 if the disk cannot tell.
+pub(super) fn hole_bytes(file: &dyn DiskFile, length: u64) -> u64 {
+    file.allocated_bytes().map_or(0, |allocated| length.saturating_sub(allocated))
 }

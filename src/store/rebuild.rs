@@ -3,7 +3,8 @@
 
 use super::format::{self, BLOCK, Recorded, ReplicaId};
 use super::open::{PIECE_BYTES, first_bad};
-use super::replica::{Fault, Progress, Replica};
+use super::punch::hole_bytes;
+use super::replica::{Progress, Replica};
 use super::{Store, StoreError};
 use mooseng_core::checksum::{block_crcs, hole_crc};
 use mooseng_core::mark;
@@ -153,8 +154,8 @@ impl Build {
             recorded: length,
             sealed: true,
             named: true,
-            fault: Fault::None,
-            prewritten: 0,
+            hole_bytes: hole_bytes(&*self.file, length),
+            ..Progress::default()
         };
         let building = store.lock_building();
         if building.get(&id) != Some(&false) {

@@ -17,7 +17,7 @@ pub(super) enum Fault {
     /// A block could not be read, or did not match its CRC. The disk may have failed only for a
     /// moment: the replica counts as good again when all its blocks have been read and match.
     Seen,
-    /// When the replica was opened, its end could not be read or recovered. So it is unknown which
+    /// When the replica was opened, its end could not be read. So it is unknown which
     /// blocks follow `length`.
     Unread,
     /// The file is shorter than the durable length that its header records.
@@ -42,6 +42,11 @@ pub(super) struct Progress {
     /// If this is greater than `length`, the file has zeros between the two, written in advance for
     /// the next appends.
     pub prewritten: u64,
+    /// The disk had no room to recover the replica. It can be read, but must be recovered before it
+    /// is changed or synced.
+    pub awaits_recovery: bool,
+    /// About how many bytes below `length` take no disk space.
+    pub hole_bytes: u64,
 }
 
 impl Progress {

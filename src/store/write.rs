@@ -8,8 +8,7 @@ use super::{Store, StoreError};
 use bytes::Bytes;
 use mooseng_core::checksum::block_crc;
 use mooseng_core::limits::BLOCK_BYTES;
-use mooseng_core::seam::MutexGuard;
-use mooseng_core::seam::{DiskFile, OpenMode};
+use mooseng_core::seam::{self, DiskFile, MutexGuard, OpenMode};
 use mooseng_core::{mark, maybe, shrunk};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -118,6 +117,7 @@ impl Store {
             None if append.create && append.offset == 0 => self.create(append)?,
             None => return Err(StoreError::NoSuchReplica(append.id)),
         };
+        self.finish_recovery(&replica)?;
         let now = replica.progress();
         if now.corrupt() {
             return Err(StoreError::Corrupt(format!("replica {} is damaged", append.id)));
@@ -311,6 +311,7 @@ impl Store {
 
     fn sync_data(&self, id: ReplicaId) -> Result<(Arc<Replica>, u64), StoreError> {
         let replica = self.found(id)?;
+        self.finish_recovery(&replica)?;
         let now = replica.progress();
         if now.durable == now.length && now.named {
             return Ok((replica, now.length));
@@ -374,6 +375,7 @@ impl Store {
     pub fn seal(&self, id: ReplicaId, length: u64) -> Result<u64, StoreError> {
         self.usable()?;
         let replica = self.found(id)?;
+        self.finish_recovery(&replica)?;
         let now = replica.progress();
         let asked = length.min(id.len_max()).next_multiple_of(BLOCK);
         if now.length < asked {
@@ -435,13 +437,21 @@ impl Store {
         // master repeats it, there is nothing left to remove, so these directories are synced here.
         let mut dirs = std::mem::take(&mut *self.lock_unsynced());
         for id in ids {
-            if self.lock_replicas().remove(id).is_none() {
+            let Some(replica) = self.lock_replicas().remove(id) else {
                 mark!("store: replica to delete is gone already");
                 continue;
+            };
+            self.begin_step();
+            match self.disk().remove_if_present(&id.path()) {
+                // Without the replica in the list, the repeated command would leave its file.
+                Err(error) if seam::is_full(&error) => {
+                    self.lock_replicas().insert(*id, replica);
+                    self.lock_unsynced().extend(dirs);
+                    return Err(self.fail("delete", error));
+                }
+                removed => removed.map_err(|e| self.fence("delete", &e))?,
             }
             self.lock_bad().remove(id);
-            self.begin_step();
-            self.disk().remove_if_present(&id.path()).map_err(|e| self.fence("delete", &e))?;
             dirs.insert(id.dir());
         }
         self.sync_names(&dirs).inspect_err(|_| self.lock_unsynced().extend(dirs))
@@ -464,17 +474,23 @@ impl Store {
     /// to check.
     pub fn close(&self) -> Result<(), StoreError> {
         self.usable()?;
+        self.quota.release_ballast();
         let all: Vec<Arc<Replica>> = self.lock_replicas().values().cloned().collect();
         for replica in all {
             let now = replica.progress();
             let is_recorded = now.clean() && now.recorded == now.length;
-            if (is_recorded && now.prewritten <= now.length) || now.unknown() {
+            if (is_recorded && now.prewritten <= now.length) || now.unknown() || now.awaits_recovery
+            {
                 continue;
             }
             self.sync(&[replica.id]).swap_remove(0)?;
             let recorded = Recorded { synced: now.length, sealed: false };
             let file = self.file(&replica)?;
-            self.write_header(&*file, replica.id, recorded)?;
+            match self.write_header(&*file, replica.id, recorded) {
+                // The next start checks its blocks instead. The other replicas must still be synced.
+                Err(StoreError::NoSpace(_)) => continue,
+                written => written?,
+            }
             if now.prewritten > now.length {
                 let end = replica.id.data_start() + now.length;
                 try_cut(&*file, end).map_err(|e| self.fence("header", &e))?;

@@ -182,7 +182,7 @@ impl Files {
     }
 
     /// Approximate disk space of a new file with all rows, bytes.
-    fn rewrite_bytes(&self, row_bytes: u64) -> u64 {
+    pub(super) fn rewrite_bytes(&self, row_bytes: u64) -> u64 {
         row_bytes * 2 + self.slack_bytes / 4
     }
 
@@ -251,6 +251,14 @@ impl InstallLock {
         self.0.publish("install")?;
         *epoch += 1;
         Ok((*epoch, base))
+    }
+
+    /// Removes the table file durably, and keeps a running checkpoint from creating it again.
+    pub(super) fn remove_tables(self) -> Result<(), TableError> {
+        let files = &self.0;
+        let mut epoch = files.epoch.lock();
+        *epoch += 1;
+        super::Db::discard(&*files.disk, &files.path).map_err(|error| files.io_error(error))
     }
 }
 

@@ -307,6 +307,23 @@ impl Db {
         Ok(self.finish_install(installed))
     }
 
+    /// Leaves tables that cannot be read, and that no checkpoint belongs to.
+    pub(super) fn forget_rows(&mut self) -> Garbage {
+        let view = std::mem::take(&mut self.view);
+        let garbage = Garbage { _view: Some(view), _store: self.store.take(), _levels: Vec::new() };
+        self.show(None, &pb::CheckpointMeta::default());
+        self.view.is_discarded = true;
+        self.epoch += 1;
+        garbage
+    }
+
+    /// About how much disk space another master needs for a snapshot of these tables, bytes.
+    pub fn snapshot_bytes(&self) -> u64 {
+        let Some(files) = &self.files else { return 0 };
+        let checkpointed = self.file_bytes() + self.pending_checkpoint_bytes();
+        files.rewrite_bytes(self.row_bytes).min(checkpointed)
+    }
+
     /// Shows the rows of a checkpoint or snapshot on disk, under an empty overlay.
     fn show(&mut self, shown: Option<(Arc<Store>, Arc<Base>)>, meta: &pb::CheckpointMeta) {
         let (store, base) = shown.unzip();

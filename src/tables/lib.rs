@@ -23,6 +23,7 @@ mod base;
 mod blocks;
 mod checkpoint;
 mod db;
+mod discard;
 mod fault;
 mod hash;
 mod install;
@@ -42,6 +43,7 @@ mod tests;
 
 pub use checkpoint::{Checkpoint, Finished, Garbage};
 pub use db::Db;
+pub use discard::Discard;
 pub use hash::row_hash;
 pub use install::{Install, Installed, Received};
 pub use key::{FixedPart, Key, Part};
@@ -80,6 +82,9 @@ pub enum TableError {
     /// Rows have changed in memory, or no longer add up to the state hash.
     #[error("{0}")]
     Mismatch(&'static str),
+    /// The rows were deleted to make room for a snapshot, which has not arrived yet.
+    #[error("the metadata was discarded to make room for a current copy")]
+    Discarded,
     /// The disk failed.
     #[error("{file}: {error}")]
     Io {

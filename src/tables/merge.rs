@@ -20,6 +20,8 @@ pub struct Rows<'a> {
     memory: [Option<MemoryRows<'a>>; 2],
     base: Option<BaseRows>,
     base_head: Option<(Guard, Guard)>,
+    /// Whether the next read must fail, because the tables were discarded.
+    is_discarded: bool,
 }
 
 /// The rows of a level that lies in memory.
@@ -42,8 +44,9 @@ impl<'a> MemoryRows<'a> {
 
 impl<'a> Rows<'a> {
     pub(super) fn new(view: &'a View, from: &[u8], to: &[u8], back: bool) -> Rows<'a> {
+        let is_discarded = view.is_discarded;
         if from >= to {
-            return Rows { back, memory: [None, None], base: None, base_head: None };
+            return Rows { back, memory: [None, None], base: None, base_head: None, is_discarded };
         }
         let frozen = view.frozen.as_deref();
         let memory = [
@@ -51,11 +54,15 @@ impl<'a> Rows<'a> {
             frozen.and_then(|level| MemoryRows::new(level, from, to, back)),
         ];
         let base = view.base.as_deref().map(|base| base.range(from, to));
-        Rows { back, memory, base, base_head: None }
+        Rows { back, memory, base, base_head: None, is_discarded }
     }
 
     /// The next key with its row; `None` at the end. An error ends the sequence.
     pub(super) fn next_raw(&mut self) -> Result<Option<(Raw<'a>, Raw<'a>)>, TableError> {
+        if std::mem::take(&mut self.is_discarded) {
+            return Err(TableError::Discarded);
+        }
+
         loop {
             mooseng_core::seam::cost::charge(mooseng_core::seam::cost::Cost::Step);
             self.fill_base_head()

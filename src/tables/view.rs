@@ -71,6 +71,8 @@ pub struct View {
     /// By the id of a table, a range of raw keys that has no rows. Scans jump over its deleted
     /// rows.
     pub(super) gaps: OrdMap<u8, (KeyBytes, KeyBytes)>,
+    /// Every read fails, so that discarded tables are never taken for empty ones.
+    pub(super) is_discarded: bool,
 }
 
 impl View {
@@ -149,7 +151,11 @@ impl View {
         if let Some(slot) = self.frozen.as_ref().and_then(|level| level.get(key)) {
             return Ok(slot.raw());
         }
-        self.base.as_ref().map_or(Ok(None), |base| base.raw(key))
+        match &self.base {
+            Some(base) => base.raw(key),
+            None if self.is_discarded => Err(TableError::Discarded),
+            None => Ok(None),
+        }
     }
 }
 

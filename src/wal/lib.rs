@@ -132,6 +132,11 @@ pub fn inspect(disk: &dyn Disk) -> Result<Recovered, WalError> {
     recover::recover(disk)
 }
 
+/// Whether this path is that of a segment or of the vote file.
+pub fn is_log_file(path: &str) -> bool {
+    path.split_once('/').is_some_and(|(directory, _)| directory == recover::DIR)
+}
+
 impl Recovered {
     /// The last entry, or the purged position if the log holds no entry.
     pub fn last(&self) -> Option<LogId> {

@@ -66,9 +66,9 @@ pub struct ScrubbedMaster {
 }
 
 impl ScrubbedMaster {
-    /// Whether the tables are known to be wrong now.
+    /// Whether the tables are known to be wrong or missing now.
     pub fn is_faulty(&self) -> bool {
-        matches!(self.tables, "disputed" | "damaged" | "corrupt" | "halted")
+        matches!(self.tables, "disputed" | "damaged" | "corrupt" | "halted" | "discarded")
     }
 }
 
@@ -80,6 +80,7 @@ pub fn tables_name(report: &pb::MasterReport) -> &'static str {
         TablesState::Damaged => "damaged",
         TablesState::Corrupt => "corrupt",
         TablesState::Halted => "halted",
+        TablesState::Discarded => "discarded",
     }
 }
 

@@ -48,7 +48,7 @@ impl Sample {
 
     fn tables(&self) -> Vec<Series> {
         let own = tables_name(&self.report);
-        let states = ["sound", "disputed", "damaged", "corrupt", "halted"];
+        let states = ["sound", "disputed", "damaged", "corrupt", "halted", "discarded"];
         states.map(|state| by(state, (state == own).into())).into()
     }
 
@@ -204,7 +204,7 @@ pub(crate) const METRICS: &[Metric<Sample>] = metric_list! {
     Gauge master_info [version] "Master version, as a label. The value is always 1." |_| vec![by(VERSION, 1)];
     Gauge master_leads [] "1 if this master is the leader and ready to serve requests, otherwise 0." |now| one(now.leads.into());
     Gauge master_applied_index [] "Index of the last log entry applied by this master." |now| one(now.applied_index);
-    Gauge master_tables [state] "1 for the current state of this master's metadata database: `sound` (healthy), `disputed`, `damaged`, `corrupt` or `halted`." Sample::tables;
+    Gauge master_tables [state] "1 for the current state of this master's metadata database: `sound` (healthy), `disputed`, `damaged`, `corrupt`, `halted` or `discarded`." Sample::tables;
     Counter master_table_repairs [] "Number of times this master repaired its metadata database." |now| one(now.report.repairs);
     Gauge master_scrub_age_seconds [] "Time since the last scrub of the metadata database finished; absent until the first scrub finishes."
         |now| now.report.scrubbed_ms.map_or(Vec::new(), |ms| one(ms / 1000));

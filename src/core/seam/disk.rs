@@ -52,6 +52,8 @@ pub struct Device {
     pub serial: String,
     /// The directory lies on the root filesystem.
     pub is_root: bool,
+    /// The filesystem is copy-on-write, so even an overwrite or a truncation needs some free space.
+    pub is_copy_on_write: bool,
 }
 
 /// Whether the disk is full or the quota of its owner is used up.
@@ -124,6 +126,10 @@ pub trait DiskFile: Send + Sync + 'static {
     fn len(&self) -> io::Result<u64>;
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
+    }
+    /// The disk space that the file takes, without its holes, bytes.
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.len()
     }
     /// Reads up to `buf.len()` bytes; fewer only at the end of the file. Reads with pread, not from
     /// a mapping, so that a media error is an error and not a signal.

@@ -3,6 +3,7 @@
 //! replaces by madsim's. Only this module and the simulator call the operating system. Locks are
 //! those of `parking_lot`: a panic does not poison them.
 
+pub mod ballast;
 pub mod clock;
 pub mod cost;
 pub mod disk;
@@ -24,6 +25,7 @@ mod locks;
 #[cfg(feature = "sim")]
 mod threads;
 
+pub use ballast::Ballast;
 pub use clock::{Mono, now, wall_ns};
 pub use disk::{
     DIRECT_ALIGN, Device, Disk, DiskFile, DiskLock, OpenMode, Space, is_full, is_out_of_files,

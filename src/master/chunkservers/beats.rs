@@ -5,7 +5,7 @@ use crate::leadership::clock;
 use mooseng_core::ids::ServerId;
 use mooseng_core::limits::Limits;
 use mooseng_core::seam::Mono;
-use mooseng_core::{mark, pb};
+use mooseng_core::{guard, mark, pb};
 use mooseng_placement::{Room, ServerView};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,6 +59,14 @@ impl Beat {
     /// The disks that take new replicas.
     fn takers(&self) -> impl Iterator<Item = &pb::DiskStatus> {
         self.disks.iter().filter(|disk| disk.takes_replicas())
+    }
+
+    /// Whether deleting files can free space on this server. It cannot while the filesystems of all
+    /// these disks refuse to punch holes.
+    pub(crate) fn can_free_space(&self) -> bool {
+        let mut takers = self.takers().peekable();
+        let is_refused = takers.peek().is_some() && takers.all(|disk| disk.refuses_changes);
+        !guard!(TRASH_EMPTIED_IN_VAIN, is_refused)
     }
 
     /// Free bytes on all these disks together.

@@ -154,8 +154,9 @@ fn of_writers(shared: &Shared, servers: &Servers) -> Option<Need> {
     let now = seam::now();
     let mut leader = shared.leader_state();
     let alive = servers.iter().filter(|(_, view)| view.alive);
-    let (usable, full): (Vec<_>, Vec<_>) =
+    let (usable, mut full): (Vec<_>, Vec<_>) =
         alive.partition(|(_, view)| mooseng_placement::has_room(view.room_bytes));
+    full.retain(|(id, _)| leader.beats.get(**id).is_none_or(|beat| beat.can_free_space()));
     let room = &mut leader.demand;
     room.refused
         .retain(|needed, at| *needed > usable.len() && now.since(*at) < limits.retry_pause_max * 3);
@@ -192,6 +193,9 @@ fn of_margin(shared: &Shared, servers: &Servers) -> Option<Need> {
     let mut age = Duration::ZERO;
     for (id, view) in servers {
         let beat = leader.beats.get(*id).filter(|_| view.alive)?;
+        if !beat.can_free_space() {
+            continue;
+        }
         total = total.saturating_add(beat.total_bytes());
         free_bytes = free_bytes.saturating_add(beat.free_bytes());
         age = age.max(leader.beats.silence(*id));

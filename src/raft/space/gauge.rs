@@ -6,15 +6,20 @@
 //!
 //! What the filesystem reported as free at that moment is *phantom* space, which the gauge subtracts
 //! from later readings. Trial allocations refine that amount, and find out when there is more space.
+//!
+//! On a copy-on-write filesystem the gauge also keeps a [`Ballast`], without which a checkpoint could
+//! take the space that the log needs for its overwrites. Only [`Gauge::change`] may use that space.
 
-use mooseng_core::seam::{self, Disk, Mutex, TrialFile};
+use mooseng_core::seam::{self, Ballast, Disk, Mutex, TrialFile};
 use mooseng_core::{guard, mark};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Corrects the free space that one master's disk reports. All calls may block.
 pub struct Gauge {
     disk: Arc<dyn Disk>,
+    /// Locked before `file`, and during each allocation, so that none is under way when it is released.
+    ballast: OnceLock<Mutex<Ballast>>,
     /// Locked while the gauge allocates or frees blocks.
     file: Mutex<TrialFile>,
     /// Never locked during an allocation, because every applied entry reads the free space.
@@ -65,7 +70,25 @@ impl Gauge {
     /// A gauge that holds nothing, and trusts the disk until an allocation fails.
     pub fn new(disk: Arc<dyn Disk>) -> Gauge {
         let file = Mutex::new(TrialFile::new(disk.clone()));
-        Gauge { disk, file, findings: Mutex::default() }
+        Gauge { disk, ballast: OnceLock::new(), file, findings: Mutex::default() }
+    }
+
+    /// Sets a ballast aside, if the disk needs one. From now on no allocation succeeds without it.
+    pub fn keep_ballast(&self, bytes: u64) {
+        let needed = Ballast::for_disk(&self.disk, bytes);
+        let Some(ballast) = needed.filter(|_| guard!(MASTER_KEEPS_NO_BALLAST, true)) else {
+            return;
+        };
+
+        let ballast = self.ballast.get_or_init(|| Mutex::new(ballast));
+        if let Err(error) = self.hold_ballast(&mut ballast.lock()) {
+            tracing::debug!(%error, "cannot hold the ballast yet");
+        }
+    }
+
+    /// Whether it matters that a write is passed to [`Gauge::change`] and not to [`Gauge::allocate`].
+    pub fn has_ballast(&self) -> bool {
+        self.ballast.get().is_some()
     }
 
     /// The disk itself, with its uncorrected readings.
@@ -94,15 +117,51 @@ impl Gauge {
         Ok(if is_known { seam::Space { free: limit.free_bytes, ..space } } else { space })
     }
 
-    /// Runs a call that allocates disk space, and repeats it without the headroom if the disk is
-    /// full. `bytes` is the most that the call allocates; `None` if it needs only metadata, whose
-    /// lack says nothing about the free bytes.
-    pub fn allocate<T>(
+    /// Runs a call that allocates at most `bytes` bytes. It may use the headroom, but not the ballast.
+    pub fn allocate<T>(&self, bytes: u64, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        let mut ballast = self.ballast.get().map(Mutex::lock);
+        if let Some(ballast) = &mut ballast {
+            self.hold_ballast(ballast).inspect_err(|error| {
+                if seam::is_full(error) {
+                    self.note_failure(0);
+                }
+            })?;
+        }
+        self.with_headroom(Some(bytes), call)
+    }
+
+    /// Runs a call that needs space only for the filesystem's metadata. It may use the ballast too.
+    pub fn change<T>(&self, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        let outcome = self.with_headroom(None, &call);
+        let Some(ballast) = self.ballast.get().filter(|_| is_full(&outcome)) else {
+            return outcome;
+        };
+
+        mark!("raft: a change takes the ballast");
+        let mut ballast = ballast.lock();
+        ballast.release();
+        self.note_failure(0);
+        call()
+    }
+
+    fn hold_ballast(&self, ballast: &mut Ballast) -> io::Result<()> {
+        if ballast.is_held() {
+            return Ok(());
+        }
+
+        let mut file = self.file.lock();
+        self.empty(&mut file);
+        ballast.hold()
+    }
+
+    /// Runs a call, and repeats it without the headroom if the disk is full. `bytes` is the most that
+    /// the call allocates; `None` if it needs only metadata, whose lack says nothing about the free
+    /// bytes.
+    fn with_headroom<T>(
         &self,
         bytes: Option<u64>,
         call: impl Fn() -> io::Result<T>,
     ) -> io::Result<T> {
-        let is_full = |outcome: &io::Result<T>| outcome.as_ref().is_err_and(seam::is_full);
         let outcome = call();
         if !is_full(&outcome) {
             return outcome;
@@ -194,4 +253,8 @@ impl Gauge {
             limit.free_bytes += freed;
         }
     }
+}
+
+fn is_full<T>(outcome: &io::Result<T>) -> bool {
+    outcome.as_ref().is_err_and(seam::is_full)
 }

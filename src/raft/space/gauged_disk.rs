@@ -12,8 +12,9 @@ pub struct GaugedDisk(pub Arc<Gauge>);
 
 impl Disk for GaugedDisk {
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        let file = self.0.allocate(None, || self.0.disk().open(path, mode))?;
-        Ok(Arc::new(GaugedFile { file, gauge: self.0.clone() }))
+        let file = self.0.change(|| self.0.disk().open(path, mode))?;
+        let is_log = mooseng_wal::is_log_file(path);
+        Ok(Arc::new(GaugedFile { file, gauge: self.0.clone(), is_log }))
     }
 
     fn exists(&self, path: &str) -> io::Result<bool> {
@@ -29,7 +30,7 @@ impl Disk for GaugedDisk {
     }
 
     fn create_dir(&self, dir: &str) -> io::Result<()> {
-        self.0.allocate(None, || self.0.disk().create_dir(dir))
+        self.0.change(|| self.0.disk().create_dir(dir))
     }
 
     fn keep_blocks(&self) {
@@ -37,11 +38,11 @@ impl Disk for GaugedDisk {
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        self.0.allocate(None, || self.0.disk().remove(path))
+        self.0.change(|| self.0.disk().remove(path))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.0.allocate(None, || self.0.disk().rename(from, to))
+        self.0.change(|| self.0.disk().rename(from, to))
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
@@ -74,11 +75,17 @@ impl Disk for GaugedDisk {
 struct GaugedFile {
     file: Arc<dyn DiskFile>,
     gauge: Arc<Gauge>,
+    /// The log's files have no holes, so a write within their length allocates no blocks.
+    is_log: bool,
 }
 
 impl DiskFile for GaugedFile {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
+    }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.file.allocated_bytes()
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
@@ -90,16 +97,21 @@ impl DiskFile for GaugedFile {
     }
 
     fn write_at(&self, offset: u64, buf: &[u8]) -> io::Result<()> {
-        self.gauge.allocate(Some(buf.len() as u64), || self.file.write_at(offset, buf))
+        let write = || self.file.write_at(offset, buf);
+        let bytes = buf.len() as u64;
+        if self.is_log && self.gauge.has_ballast() && offset + bytes <= self.file.len()? {
+            return self.gauge.change(write);
+        }
+        self.gauge.allocate(bytes, write)
     }
 
     fn write_vectored_at(&self, offset: u64, bufs: &[&[u8]]) -> io::Result<()> {
         let bytes = bufs.iter().map(|buf| buf.len() as u64).sum();
-        self.gauge.allocate(Some(bytes), || self.file.write_vectored_at(offset, bufs))
+        self.gauge.allocate(bytes, || self.file.write_vectored_at(offset, bufs))
     }
 
     fn write_direct_at(&self, offset: u64, buf: &[u8]) -> io::Result<()> {
-        self.gauge.allocate(Some(buf.len() as u64), || self.file.write_direct_at(offset, buf))
+        self.gauge.allocate(buf.len() as u64, || self.file.write_direct_at(offset, buf))
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -115,15 +127,15 @@ impl DiskFile for GaugedFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.gauge.allocate(None, || self.file.set_len(len))
+        self.gauge.change(|| self.file.set_len(len))
     }
 
     fn reserve(&self, len: u64) -> io::Result<()> {
-        self.gauge.allocate(Some(len), || self.file.reserve(len))
+        self.gauge.allocate(len, || self.file.reserve(len))
     }
 
     fn punch_hole(&self, offset: u64, len: u64) -> io::Result<()> {
-        self.gauge.allocate(None, || self.file.punch_hole(offset, len))
+        self.gauge.change(|| self.file.punch_hole(offset, len))
     }
 
     fn map(&self, offset: u64, len: usize) -> io::Result<Bytes> {

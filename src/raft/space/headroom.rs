@@ -5,6 +5,7 @@ use super::gauge::Gauge;
 use crate::work::DiskWork;
 use mooseng_core::guard;
 use mooseng_core::limits::Limits;
+use mooseng_core::seam::ballast::BALLAST_BYTES;
 use mooseng_core::seam::{self, Mono, clock};
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +45,18 @@ impl Headroom {
     /// The free bytes that can be allocated; `u64::MAX` if the disk cannot tell.
     pub fn free_bytes(&self) -> u64 {
         self.gauge.space().map_or(u64::MAX, |space| space.free)
+    }
+
+    /// The size of the headroom, which does not count as free.
+    pub fn held_bytes(&self) -> u64 {
+        self.gauge.findings().held_bytes
+    }
+
+    /// [`Gauge::keep_ballast`].
+    pub async fn keep_ballast(&self) {
+        let gauge = self.gauge.clone();
+        let bytes = BALLAST_BYTES.min(self.segment_bytes);
+        self.work.run(move || gauge.keep_ballast(bytes)).await;
     }
 
     /// Resizes the headroom and measures, as far as either is due.

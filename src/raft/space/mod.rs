@@ -51,6 +51,7 @@ pub struct Space {
     segment_bytes: u64,
     /// The open file; `None` while space is low.
     reserve: Option<Arc<dyn DiskFile>>,
+    reserve_bytes: u64,
     state: Arc<SpaceState>,
 }
 
@@ -59,8 +60,9 @@ pub struct Space {
 pub struct SpaceNeeds {
     /// Whether the disk had no room for the log's next segment.
     pub log_is_low: bool,
-    /// Whether it had no room for a checkpoint. The sizes below are only estimates.
-    pub checkpoint_lacks_space: bool,
+    /// Whether it had no room for a checkpoint, or the tables were discarded to make room for a copy.
+    /// The sizes below are only estimates.
+    pub tables_lack_space: bool,
     /// Space that a checkpoint of a few rows takes, bytes; 0 if the free pages of the table file
     /// are enough.
     pub checkpoint_bytes: u64,
@@ -90,9 +92,7 @@ impl SpaceNeeds {
 
     /// Whether log and tables need more than the disk's `free` bytes.
     fn exceed(&self, free: u64, segment_bytes: u64) -> bool {
-        free < self.least_free_bytes(segment_bytes)
-            || self.log_is_low
-            || self.checkpoint_lacks_space
+        free < self.least_free_bytes(segment_bytes) || self.log_is_low || self.tables_lack_space
     }
 
     /// How many of the disk's `free` bytes new commands can use before space is low, even after the
@@ -113,6 +113,8 @@ pub struct SpaceState {
     blocks_checkpoint: AtomicBool,
     /// Free space of the disk, bytes.
     free: AtomicU64,
+    /// The same with the reserve and the headroom.
+    obtainable: AtomicU64,
     /// What new commands can use of it before space is low, bytes.
     spare: AtomicU64,
     /// How much of that the clients rely on, bytes.
@@ -154,6 +156,11 @@ impl SpaceState {
         self.spare.load(Ordering::Relaxed)
     }
 
+    /// The free space together with what this master holds in advance, bytes.
+    pub fn obtainable_bytes(&self) -> u64 {
+        self.obtainable.load(Ordering::Relaxed)
+    }
+
     /// Records how much spare space the clients rely on, so that the headroom covers it.
     pub fn promise(&self, bytes: u64) {
         self.promised.store(bytes, Ordering::Relaxed);
@@ -184,6 +191,7 @@ impl Space {
             work,
             segment_bytes: limits.wal_segment_bytes,
             reserve: None,
+            reserve_bytes: 0,
             state: Arc::new(SpaceState { free: u64::MAX.into(), ..SpaceState::default() }),
         };
         if space.disk.exists(RESERVE).unwrap_or(false) {
@@ -203,6 +211,12 @@ impl Space {
         self.state.clone()
     }
 
+    /// Sets space aside for the log's overwrites, if the disk needs that. Call this only after the
+    /// start, whose writes may need that space too.
+    pub async fn keep_ballast(&self) {
+        self.headroom.keep_ballast().await;
+    }
+
     /// Reads the free space and creates or removes the reserve. If the disk cannot tell, it counts
     /// as not full.
     pub async fn update(&mut self, needs: SpaceNeeds) {
@@ -211,6 +225,9 @@ impl Space {
         self.headroom.update(&needs, had_reserve).await;
 
         let free = self.headroom.free_bytes();
+        let obtainable = free.saturating_add(self.headroom.held_bytes() + self.reserve_bytes);
+        self.state.obtainable.store(obtainable, Ordering::Relaxed);
+
         let is_short = needs.exceed(free, self.segment_bytes);
         if self.reserve.is_some() && is_short {
             self.remove_reserve();
@@ -247,6 +264,7 @@ impl Space {
             tracing::debug!(%error, "cannot remove the reserve; the next start removes it");
         }
         self.reserve = None;
+        self.reserve_bytes = 0;
     }
 
     /// Creates a reserve of `bytes` bytes, unless that is less than `least`.
@@ -262,7 +280,7 @@ impl Space {
             Ok(file)
         });
         match created.await {
-            Some(Ok(file)) => self.reserve = Some(file),
+            Some(Ok(file)) => (self.reserve, self.reserve_bytes) = (Some(file), bytes),
             Some(Err(error)) => tracing::debug!(%error, "cannot create the reserve yet"),
             None => {}
         }
@@ -291,20 +309,20 @@ mod tests {
     fn a_failed_checkpoint_gets_the_reserve_although_no_space_seems_needed() {
         let needs = SpaceNeeds {
             log_is_low: false,
-            checkpoint_lacks_space: false,
+            tables_lack_space: false,
             checkpoint_bytes: 0,
             pending_bytes: 0,
             promised_bytes: 0,
         };
         assert!(!needs.exceed(0, 32));
-        assert!(SpaceNeeds { checkpoint_lacks_space: true, ..needs }.exceed(0, 32));
+        assert!(SpaceNeeds { tables_lack_space: true, ..needs }.exceed(0, 32));
     }
 
     #[test]
     fn what_log_and_tables_need_is_not_spare() {
         let needs = SpaceNeeds {
             log_is_low: false,
-            checkpoint_lacks_space: false,
+            tables_lack_space: false,
             checkpoint_bytes: 16,
             pending_bytes: 30,
             promised_bytes: 0,

@@ -239,8 +239,12 @@ impl State {
 
     /// Called before a change that a copy-on-write filesystem charges to the quota.
     pub(super) fn charge_quota(&mut self) -> io::Result<()> {
-        self.counters.enospc += u64::from(self.faults.quota_exhausted);
-        if self.faults.quota_exhausted { Err(io::Error::from_raw_os_error(122)) } else { Ok(()) } // EDQUOT
+        const METADATA_BYTES: u64 = 2 * super::BLOCK;
+        let is_used_up = self.is_copy_on_write
+            && self.quota.is_some_and(|quota| self.used() + METADATA_BYTES > quota);
+        let is_refused = self.faults.quota_exhausted || is_used_up;
+        self.counters.enospc += u64::from(is_refused);
+        if is_refused { Err(io::Error::from_raw_os_error(122)) } else { Ok(()) } // EDQUOT
     }
 
     /// Called before a file or a directory is made.

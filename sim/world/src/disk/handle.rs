@@ -239,7 +239,8 @@ impl Disk for Handle {
     }
 
     fn device(&self) -> Device {
-        Device { kind: self.disk.kind().to_owned(), ..Device::default() }
+        let is_copy_on_write = self.disk.state().is_copy_on_write;
+        Device { kind: self.disk.kind().to_owned(), is_copy_on_write, ..Device::default() }
     }
 
     fn lock(&self, path: &str) -> io::Result<Box<dyn DiskLock>> {
@@ -414,6 +415,10 @@ impl DiskFile for OpenFile {
             return Err(os(EIO));
         }
         Ok(state.content(self.number).len())
+    }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        Ok(self.admitted()?.content(self.number).allocated())
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {

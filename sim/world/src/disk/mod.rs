@@ -72,6 +72,8 @@ struct State {
     overstated: u64,
     /// The most bytes that the disk's files may use. The reported free space ignores this limit.
     quota: Option<u64>,
+    /// Whether every change needs some room in the quota, as on btrfs.
+    is_copy_on_write: bool,
     observer: Option<Observer>,
     recent: Recent,
 }
@@ -133,6 +135,7 @@ impl SimDisk {
             taken: 0,
             overstated: 0,
             quota: None,
+            is_copy_on_write: false,
             observer: None,
             recent: Recent::default(),
         };
@@ -332,6 +335,18 @@ impl SimDisk {
     pub fn leave_quota(&self, bytes: u64, file: &str) {
         let mut state = self.state();
         state.quota = Some(state.used_beside(file) + bytes);
+    }
+
+    /// Another program uses up the quota, except for the space that the disk's files hold now.
+    pub fn exhaust_quota(&self) {
+        let mut state = self.state();
+        state.quota = Some(state.used());
+    }
+
+    /// From now on the disk refuses all changes but removals once its quota is nearly used up. A
+    /// process learns of this at its start.
+    pub fn make_copy_on_write(&self) {
+        self.state().is_copy_on_write = true;
     }
 
     /// Removes the quota.

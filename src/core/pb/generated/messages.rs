@@ -102,6 +102,12 @@ pub struct InspectReply {
     pub index: u64,
     #[prost(fixed64, tag = "3")]
     pub state_hash: u64,
+    /// the last entry applied; 0 from version 0.5.0 or older
+    #[prost(uint64, tag = "4")]
+    pub applied: u64,
+    /// about how much disk space a copy of its tables takes
+    #[prost(uint64, tag = "5")]
+    pub copy_bytes: u64,
 }
 /// From an administrator to any master, which passes the order on to all others.
 #[allow(clippy::all)]
@@ -146,6 +152,8 @@ pub enum TablesState {
     Corrupt = 3,
     /// the same, because a log entry cannot be applied
     Halted = 4,
+    /// the same, because it has deleted them to make room for current ones
+    Discarded = 5,
 }
 impl TablesState {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -159,6 +167,7 @@ impl TablesState {
             Self::Damaged => "TABLES_STATE_DAMAGED",
             Self::Corrupt => "TABLES_STATE_CORRUPT",
             Self::Halted => "TABLES_STATE_HALTED",
+            Self::Discarded => "TABLES_STATE_DISCARDED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -169,6 +178,7 @@ impl TablesState {
             "TABLES_STATE_DAMAGED" => Some(Self::Damaged),
             "TABLES_STATE_CORRUPT" => Some(Self::Corrupt),
             "TABLES_STATE_HALTED" => Some(Self::Halted),
+            "TABLES_STATE_DISCARDED" => Some(Self::Discarded),
             _ => None,
         }
     }
@@ -7031,6 +7041,9 @@ pub struct DiskStatus {
     /// it lies on the root filesystem of its host
     #[prost(bool, tag = "27")]
     pub is_on_root: bool,
+    /// its quota is exhausted, and its filesystem needs space even to punch a hole
+    #[prost(bool, tag = "28")]
+    pub refuses_changes: bool,
 }
 /// Bytes of replicas that a disk has read and written, also for repair and scrubs.
 #[allow(clippy::all)]

@@ -259,6 +259,7 @@ impl Disk for RealDisk {
             name,
             serial,
             is_root: rustix::fs::stat("/").is_ok_and(|root| root.st_dev == stat.st_dev),
+            is_copy_on_write: is_btrfs(&self.root),
             kind: kind.to_owned(),
             filesystem: boot.map_or(0, |boot| boot ^ stat.st_dev),
             encryption: super::encryption::of(&self.root),
@@ -320,6 +321,11 @@ fn keep_blocks(dir: &OwnedFd, in_place: bool) -> io::Result<()> {
     Ok(())
 }
 
+fn is_btrfs(dir: &OwnedFd) -> bool {
+    const MAGIC: u32 = 0x9123_683e;
+    rustix::fs::fstatfs(dir).is_ok_and(|stat| stat.f_type as u32 == MAGIC)
+}
+
 fn check_dir(dir: &str) -> io::Result<()> {
     if dir.is_empty() { Ok(()) } else { check_path(dir) }
 }
@@ -361,7 +367,7 @@ mod tests {
         disk.create_dir("old/older").unwrap();
         disk.keep_blocks();
         disk.create_dir("new").unwrap();
-        let is_btrfs = rustix::fs::fstatfs(&disk.root).unwrap().f_type == 0x9123_683e;
+        let is_btrfs = is_btrfs(&disk.root);
         for path in ["file", "old/older/file", "new/file"] {
             let file = disk.open(path, OpenMode::CreateNew).unwrap();
             file.write_at(0, b"bytes").unwrap();

@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A follower whose log lacks this many applied entries is behind.
 const BEHIND_ENTRIES: u64 = 10_000;
+/// The same for a follower whose disk is nearly full.
+const STALLED_ENTRIES: u64 = 100;
 /// Space is low below this part of all disks.
 const LOW_PERCENT: u128 = 10;
 
@@ -217,14 +219,15 @@ fn master_silent(status: &StatusReply, _: &Limits) -> Vec<Found> {
 fn master_behind(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_masters(status, |master| {
         let lacks = status.applied_index.saturating_sub(master.last_index);
-        let remedy = "if the lag does not shrink, check its disk, network and log".to_owned();
+        let remedy =
+            "if the lag does not shrink, check its free space, disk, network and log".to_owned();
         let is_behind = master.answers && master.last_index > 0 && lacks > BEHIND_ENTRIES;
         is_behind.then(|| (format!("is {lacks} log entries behind"), remedy))
     })
 }
 
 fn master_disk_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
-    let full = status.masters.iter().filter(|master| master.disk_full);
+    let full = status.masters.iter().filter(|it| it.disk_full || has_discarded_tables(it));
     let voters = || status.masters.iter().filter(|master| master.voter);
     let has_quorum =
         voters().filter(|it| it.answers && !it.disk_full).count() * 2 > voters().count();
@@ -232,8 +235,21 @@ fn master_disk_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
         let node = master.node;
         let when =
             if master.leader || !has_quorum { "" } else { "if it has to become the leader, " };
-        let remedy = format!("{when}new files and writes fail with ENOSPC until space is freed");
-        [format!("m{node}"), format!("the disk of master m{node} is nearly full"), remedy]
+        let mut text = format!("the disk of master m{node} is nearly full");
+        let mut remedy =
+            format!("{when}new files and writes fail with ENOSPC until space is freed");
+
+        let lacks = status.applied_index.saturating_sub(master.last_index);
+        if has_discarded_tables(master) {
+            text += ", so it has deleted its outdated metadata and is waiting for a current copy";
+            remedy = "if this lasts, delete files or enlarge its disk".to_owned();
+        } else if lacks > STALLED_ENTRIES {
+            text += &format!(", and it is {lacks} log entries behind");
+            remedy = "it does not count towards the quorum until it catches up: delete files or \
+                      enlarge its disk"
+                .to_owned();
+        }
+        [format!("m{node}"), text, remedy]
     };
     full.map(found).collect()
 }

@@ -26,6 +26,10 @@ fn finding(master: &MasterStatus, state: TablesState) -> Option<String> {
     Some(pb::clip(&report.finding, FINDING_BYTES_MAX))
 }
 
+pub(super) fn has_discarded_tables(master: &MasterStatus) -> bool {
+    finding(master, TablesState::Discarded).is_some()
+}
+
 fn has_sound_master(status: &StatusReply) -> bool {
     status.masters.iter().any(|master| finding(master, TablesState::Sound).is_some())
 }

@@ -30,6 +30,15 @@ pub fn draw_sizes(world: &World, cluster: &Cluster) {
     cluster.server_bytes.lock().extend((1..=world.options.chunkservers).map(sized));
 }
 
+/// Puts some servers on a copy-on-write filesystem. Must be called before their processes start.
+pub fn draw_filesystems(world: &World) {
+    for name in [world.names(Role::Master), world.names(Role::Chunkserver)].concat() {
+        if world.rng(&format!("filesystem of {name}")).chance(1, 4) {
+            world.disks(&name).iter().for_each(|disk| disk.make_copy_on_write());
+        }
+    }
+}
+
 /// Starts the faults that are features of the run.
 pub fn disturb(stage: &Stage) {
     let world = &stage.world;

@@ -501,6 +501,7 @@ async fn begin(day: &Day, features: Features) -> (Arc<Stage>, log::Log) {
         hardware::draw_sizes(&world, &cluster);
     }
     cluster.add(&world);
+    hardware::draw_filesystems(&world);
     world.frames.watch(PersistChunks::new(&world));
     world.frames.watch(SoundDisks::new(&world));
     cluster.form(&world).await;

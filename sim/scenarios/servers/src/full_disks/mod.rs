@@ -1,8 +1,10 @@
 //! The disks of masters or chunkservers fill up, and get space again.
 
+mod follower_full;
 mod leader_full;
 mod master_full;
 mod mutants;
+mod quota_neighbour;
 mod servers_full;
 mod servers_full_then_freed;
 pub mod uneven_servers;
@@ -21,8 +23,10 @@ pub static SUBJECT: Subject = Subject {
         master_full::UNEQUAL,
         master_full::BACKLOG,
         leader_full::SCENARIO,
+        follower_full::SCENARIO,
         servers_full_then_freed::SCENARIO,
         servers_full_then_freed::QUOTA,
+        quota_neighbour::SCENARIO,
         uneven_servers::SCENARIO,
     ],
     planted: mutants::ALL,

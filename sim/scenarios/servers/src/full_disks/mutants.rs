@@ -22,6 +22,18 @@ pub(super) const ALL: &[Planted] = planted! {
         "a chunkserver at its quota does not notice that files were removed";
     QUOTA_FAILS_SERVER_DISK in [servers_quota 4]:
         "a disk counts as failed because its quota refuses to cut off a failed append";
+    SERVER_KEEPS_NO_BALLAST in [quota_neighbour 2]:
+        "a chunkserver cannot punch holes after another program has used up its quota";
+    TRASH_EMPTIED_IN_VAIN in [quota_neighbour 2]:
+        "the trash is emptied for chunkservers that cannot free any of it";
+    FULL_DISK_MAKES_REPLICA_DAMAGED in [quota_neighbour 2]:
+        "a chunkserver that starts without free space reports intact replicas as damaged";
+    MASTER_KEEPS_NO_BALLAST in [follower_full 8]:
+        "a master's checkpoints use up its quota, so that it cannot start again";
+    FULL_FOLLOWER_KEEPS_ITS_TABLES in [follower_full 4]:
+        "a full follower never catches up, because no snapshot fits beside its outdated tables";
+    TABLES_DISCARDED_WITHOUT_MAJORITY in [follower_full 4]:
+        "a full follower deletes its tables although only one other master has any";
     FULL_LEADER_KEEPS_LEADING in [leader_full 2]:
         "a leader with a full disk does not hand over to a master that has room";
     FULL_LEADER_REFUSES_AT_ONCE in [leader_full 6]:

@@ -111,7 +111,7 @@ pub(super) async fn verify(client: &Arc<Client>, files: &Files, lost: &[String])
 }
 
 /// Mounts on a new machine, does something, and unmounts.
-pub(super) async fn with_mount(
+pub(crate) async fn with_mount(
     day: &Day,
     work: impl AsyncFn(Arc<Client>) + Clone + Send + Sync + 'static,
 ) {

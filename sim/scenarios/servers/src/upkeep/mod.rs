@@ -8,7 +8,7 @@ mod compacted;
 mod converted;
 mod delayed_freeing;
 mod history_gives_way;
-mod load;
+pub(crate) mod load;
 mod mover_thrift;
 mod mutants;
 mod owner_quotas;
