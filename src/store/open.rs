@@ -251,6 +251,10 @@ impl Store {
             return Ok(());
         }
         self.usable()?;
+        // The masters repeat their seals often, and each attempt would read the blocks again.
+        if self.quota.refuses_changes() {
+            return Err(StoreError::NoSpace(self.describe()));
+        }
 
         let loaded = self.reload_replica(replica.id)?;
         self.usable()?;

@@ -81,7 +81,7 @@ impl Image {
         while len > 0 {
             match file.write_all(&piece[..len]) {
                 Ok(()) => {}
-                Err(error) if error.kind() == io::ErrorKind::StorageFull => len /= 2,
+                Err(error) if mooseng_core::seam::is_full(&error) => len /= 2,
                 Err(error) => panic!("{}: {error}", self.dir.display()),
             }
         }

@@ -342,6 +342,90 @@ fn chunkservers_at_their_disk_quota_return_enospc_and_recover() {
     mount.unmount();
 }
 
+/// Only punched holes free the space of the removed files, and btrfs needs space for a punch.
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn chunkservers_keep_the_trash_until_their_quota_lets_them_free_it() {
+    let _turn = turn();
+    need_fuse();
+    if !has_quotas() {
+        return;
+    }
+
+    let mut options = Options::new(1, 2);
+    options.chunkserver_disk = Some(100 * MIB as u64);
+    options.disks_are_quotas = true;
+    let mut cluster = Cluster::start("shared-quota", options);
+    let mount = cluster.mount("mount");
+    let files = Vec::from_iter((0..48).map(|number| (number, mount.path(&format!("f{number}")))));
+    files.iter().for_each(|(number, path)| store(path, *number, MIB).unwrap());
+    let (gone, kept): (Vec<_>, Vec<_>) = files.into_iter().partition(|(number, _)| number % 2 == 0);
+    gone.iter().for_each(|(_, path)| std::fs::remove_file(path).unwrap());
+    let trash = || common::ok("mooseng", &["trash", &mount.dir.to_string_lossy()]);
+    let whole = trash();
+
+    cluster.images.iter().for_each(|image| image.set_quota(20 * MIB as u64));
+    for index in 0..2 {
+        cluster.chunkservers[index].take().unwrap().stop();
+        cluster.start_chunkserver(index);
+    }
+    cluster.wait_until_up();
+    pause(8000);
+    assert_up(&cluster);
+    assert_files(&kept, MIB);
+    assert_eq!(trash(), whole);
+
+    cluster.images.iter().for_each(|image| image.set_quota(100 * MIB as u64));
+    works_again(&mount, MIB);
+    until("the disks have room", 20, || {
+        (!cluster.status()["problems"].to_string().contains("_full")).then_some(())
+    });
+    cluster.images.iter().for_each(Image::fill);
+    works_again(&mount, 4 * MIB);
+    assert_up(&cluster);
+    assert_files(&kept, MIB);
+    mount.unmount();
+}
+
+/// The first master's checkpoints use up its quota, and no snapshot fits beside its old tables.
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn a_follower_that_has_filled_its_quota_starts_and_catches_up() {
+    let _turn = turn();
+    need_fuse();
+    if !has_quotas() {
+        return;
+    }
+
+    let options = Options { masters: 3, disks_are_quotas: true, ..small_master() };
+    let options = Options { master_disk: Some(96 * MIB as u64), ..options };
+    let mut cluster = Cluster::start("follower-quota", options);
+    cluster.images[0].set_quota(32 * MIB as u64);
+    let mount = cluster.mount("mount");
+    let mut files =
+        Vec::from_iter((0..700).map(|number| (number, mount.path(&format!("s{number}")))));
+    for (number, path) in &files {
+        until("the file is stored", 60, || store_small(path, *number).ok());
+    }
+
+    cluster.masters[0].take().unwrap().stop();
+    for (_, path) in files.drain(100..) {
+        // Otherwise the trash would keep the attribute.
+        rustix::fs::removexattr(&path, "user.bulk").unwrap();
+        std::fs::remove_file(path).unwrap();
+    }
+    cluster.start_master(0);
+    until("all masters are well", 60, || {
+        let problems = cluster.try_status()?["problems"].to_string();
+        (!problems.contains("master_")).then_some(())
+    });
+
+    cluster.masters[1].take().unwrap().stop();
+    works_again(&mount, 4000);
+    assert_files(&files, 4000);
+    mount.unmount();
+}
+
 /// btrfs then refuses even to overwrite the log.
 #[test]
 fn a_master_outlasts_a_quota_that_is_below_its_usage() {

@@ -88,7 +88,7 @@ async fn run(seed: u64) {
 }
 
 fn name_of(number: u32) -> String {
-    format!("{number:0>40}")
+    number.to_string()
 }
 
 async fn make_files(day: &Day, numbers: Range<u32>) {

@@ -57,7 +57,10 @@ async fn run(seed: u64) {
 
     with_mount(&day, is_refused_for_a_while).await;
     if names_in_trash(&day) != whole {
-        violation(Oracle::Durability, "the trash was emptied although that frees nothing".into());
+        violation(
+            Oracle::Durability,
+            "the trash was emptied although that frees nothing".to_owned(),
+        );
     }
     is_readable(&day).await;
 
@@ -117,7 +120,10 @@ async fn store(client: &Arc<Client>, name: &str) -> bool {
 async fn is_refused_for_a_while(client: Arc<Client>) {
     for attempt in 0..10 {
         if store(&client, &format!("refused-{attempt}")).await {
-            violation(Oracle::Durability, "a file is synced to disks that refuse writes".into());
+            violation(
+                Oracle::Durability,
+                "a file is synced to disks that refuse writes".to_owned(),
+            );
         }
         sleep(Duration::from_secs(2)).await;
     }
