@@ -88,7 +88,10 @@ fn copy_bytes_of_majority(
     }));
 
     let has_majority = is_majority(&core.membership(), |id| ahead.contains_key(&id));
-    ahead.into_values().max().filter(|_| guard!(TABLES_DISCARDED_WITHOUT_MAJORITY, has_majority))
+    if guard!(TABLES_DISCARDED_WITHOUT_MAJORITY, !has_majority) {
+        return None;
+    }
+    ahead.into_values().max()
 }
 
 /// Whether a copy of this size would fit in the place of this master's state, and leave room for a
@@ -113,13 +116,15 @@ async fn discard(core: &Core, committed: LogId, no_snapshot: MutexGuard<'_, Rece
         mark!("raft: tables discarded");
         let why = "deleted the outdated metadata, because a current copy does not fit beside it";
         core.shared.integrity.quarantine(Cause::Space, why.to_owned());
-        core.shared.release_log(&mut inner, committed);
+        inner.least_copy = inner.least_copy.max(committed.index);
         discard
     };
 
-    if let Some(Err(error)) = core.shared.work.run(move || discard.remove_file()).await {
-        core.fail(&format!("cannot delete the outdated metadata: {error}"));
+    let Some(removed) = core.shared.work.run(move || discard.remove_file()).await else { return };
+    if let Err(error) = removed {
+        return core.fail(&format!("cannot delete the outdated metadata: {error}"));
     }
+    core.shared.release_log(committed);
     drop(no_snapshot);
 
     // openraft purges only what its last snapshot covers. An error means that its core has ended,

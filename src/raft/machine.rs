@@ -375,7 +375,8 @@ impl Shared {
 
     /// Lets the log be purged up to the committed entry `last`, because there are no tables that it
     /// could continue.
-    pub fn release_log(&self, inner: &mut Inner, last: LogId) {
+    pub fn release_log(&self, last: LogId) {
+        let inner = &mut *self.lock();
         // openraft uses the membership of a snapshot only if it sends or installs that snapshot.
         let members = inner.members.clone();
         self.set_durable(inner, last, members);

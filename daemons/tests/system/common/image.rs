@@ -46,6 +46,7 @@ impl Image {
         run("btrfs", &["quota", "enable", &place])?;
         run("btrfs", &["quota", "rescan", "-w", &place])?;
         image.set_quota(quota_bytes);
+        std::fs::create_dir(dir.join("lost+found")).unwrap();
         Ok(image)
     }
 

@@ -8,7 +8,7 @@
 //! | reply to RaftAppend that accepts | every entry up to the last of the request |
 //! | any reply to RaftAppend or RaftVote | the last entry the machine accepted, until a newer leader removes it |
 //! | reply to SubmitBatch | the entry at which it took effect, on a majority of the voters |
-//! | any of these replies of a master | a checkpoint that covers the purged part of its log |
+//! | any of these replies of a master | a checkpoint that covers the purged part of its log; if it has discarded its tables, that part on a majority of other masters |
 //! | reply to Append with sync, to Sync | the replica up to the length named (`persist_chunks`) |
 //!
 //! A machine that has lost its disk still counts as holding the entries that were on it, because it
@@ -182,14 +182,16 @@ impl Persist {
 
     /// Checks that the durable checkpoint covers the purged part of the log.
     fn check_purged(&self, node: &str, disk: &SimDisk, log: &Recovered) {
-        let Some(purged) = log.purged.map(|id| id.index.get()) else { return };
+        let Some(last) = log.purged else { return };
+        let purged = last.index.get();
         let mut covered = self.covered.lock();
         if covered.get(node) == Some(&purged) {
             return;
         }
         stats::count("O13 purges checked");
         let checkpoint = checkpoint_of(node, disk);
-        if checkpoint < purged {
+        let has_discarded = disk.durable_read(TABLES).is_none();
+        if checkpoint < purged && !(has_discarded && self.is_kept_by_others(node, last)) {
             violation(
                 Oracle::DurableAcks,
                 format!(
@@ -199,6 +201,25 @@ impl Persist {
             );
         }
         covered.insert(node.to_owned(), purged);
+    }
+
+    /// Invariant C6: whether a majority without this machine has the entry `last` and the state before it.
+    fn is_kept_by_others(&self, node: &str, last: LogId) -> bool {
+        let (index, term) = (last.index.get(), last.term.get());
+        let keeps = |name: &&String| {
+            let Some(disk) = self.disk(name) else { return false };
+            if disk.has_silent_damage() || self.lost.held(name, index, term) {
+                return true;
+            }
+            let log = log_of(name, &disk);
+            let checkpoint = checkpoint_of(name, &disk);
+            let is_whole = log.purged.is_none_or(|purged| purged.index.get() <= checkpoint);
+            checkpoint >= index || is_whole && holds_index(&log, index, term)
+        };
+
+        let masters = self.world.upgrade().map_or(Vec::new(), |world| world.names(Role::Master));
+        let others = masters.iter().filter(|name| *name != node);
+        others.filter(keeps).count() >= (self.majority)(node, index)
     }
 
     /// Whether the machine holds the entry durably, or held it on a disk that it has lost since.
