@@ -2,7 +2,7 @@
 
 use super::{need_root, text};
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
