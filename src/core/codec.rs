@@ -43,6 +43,8 @@ pub mod kind {
     pub const BACKUP_PIECE: u16 = 11;
     /// The progress of a disk's scrub, and its errors.
     pub const DISK_RECORD: u16 = 12;
+    /// Up to which log entry a master has discarded its tables.
+    pub const DISCARD_NOTE: u16 = 13;
     /// First number that tests may use.
     pub const TEST: u16 = 0xff00;
 }

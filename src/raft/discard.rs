@@ -8,7 +8,8 @@
 use super::contact::is_majority;
 use super::core::Core;
 use super::inspect::Answer;
-use super::integrity::Cause;
+use super::integrity::{Cause, Integrity};
+use super::machine::checkpoint_meta;
 use super::members::Member;
 use super::receive::Receiving;
 use super::types::LogId;
@@ -74,7 +75,7 @@ impl Stall {
     }
 }
 
-/// The disk space for a copy of the tables, if a majority has applied the entry `least_applied` to
+/// The least disk space for a copy of the tables, if a majority has applied the entry `least_applied` to
 /// sound tables.
 fn copy_bytes_of_majority(
     core: &Core,
@@ -95,7 +96,7 @@ fn copy_bytes_of_majority(
 }
 
 /// Whether a copy of this size would fit in the place of this master's state, and leave room for a
-/// log segment. Otherwise the master would stall again at once.
+/// log segment. The real copy may be larger. But then the master is no less useful than it is now.
 fn would_fit(core: &Core, copy_bytes: u64) -> bool {
     let segment_bytes = core.limits.wal_segment_bytes;
     let log_bytes = (core.log.with_wal(|wal| wal.segments()) - 1) * segment_bytes;
@@ -107,27 +108,36 @@ fn would_fit(core: &Core, copy_bytes: u64) -> bool {
 /// Discards the tables and the log up to `committed`, unless this master has moved on meanwhile or is
 /// receiving a copy. A master without tables repeats this, because its log may fill the disk again.
 async fn discard(core: &Core, committed: LogId, no_snapshot: MutexGuard<'_, Receiving>) {
-    let discard = {
+    let (discard, note) = {
         let mut inner = core.shared.lock();
         let is_still_behind = inner.committed == Some(committed) && inner.last <= inner.committed;
         let begun = is_still_behind.then(|| inner.machine.db_mut().begin_discard());
         let Some(discard) = begun.flatten() else { return };
 
         mark!("raft: tables discarded");
-        let why = "deleted the outdated metadata, because a current copy does not fit beside it";
-        core.shared.integrity.quarantine(Cause::Space, why.to_owned());
+        quarantine(&core.shared.integrity);
         inner.least_copy = inner.least_copy.max(committed.index);
-        discard
+        (discard, checkpoint_meta(&committed, &inner.committed_members, 0))
     };
 
-    let Some(removed) = core.shared.work.run(move || discard.remove_file()).await else { return };
-    if let Err(error) = removed {
-        return core.fail(&format!("cannot delete the outdated metadata: {error}"));
+    match core.shared.work.run(move || discard.remove_file(&note)).await {
+        Some(Ok(())) => core.shared.release_log(committed),
+        // Without a note, a start needs the log. A later round tries again.
+        Some(Err(error)) if error.is_full() || error.is_out_of_files() => return,
+        Some(Err(error)) => {
+            return core.fail(&format!("cannot delete the outdated metadata: {error}"));
+        }
+        None => return,
     }
-    core.shared.release_log(committed);
     drop(no_snapshot);
 
     // openraft purges only what its last snapshot covers. An error means that its core has ended,
     // which `core::watch` reports.
     let _ = core.raft.trigger().snapshot().await;
+}
+
+/// Stops a master from serving whose tables are discarded.
+pub fn quarantine(integrity: &Integrity) {
+    let why = "deleted the outdated metadata, because a current copy does not fit beside it";
+    integrity.quarantine(Cause::Space, why.to_owned());
 }

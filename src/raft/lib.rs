@@ -244,6 +244,9 @@ impl RaftNode {
         if let Some(what) = repaired {
             shared.integrity.note_repair(what);
         }
+        if shared.lock().machine.db().is_discarded() {
+            discard::quarantine(&shared.integrity);
+        }
         let mut damaged_for_good = false;
         if let Some(suspicion) = suspicion {
             let members = start::last_members(&log, &shared).await?;

@@ -89,6 +89,8 @@ pub struct Inner {
     pub members: Members,
     /// The last entry that openraft has passed on for applying.
     pub committed: Option<LogId>,
+    /// The membership after that entry.
+    pub committed_members: Members,
     pub hashes: Hashes,
     /// How often the tables were replaced.
     pub installs: u64,
@@ -142,7 +144,11 @@ impl Shared {
         let durable = checkpoint.map(checkpoint_position).transpose()?;
         let (last, members) = durable.clone().unzip();
         let reached = last.map_or(0, |id| id.index + 1);
-        let rules = machine.rules().map_err(|error| error.to_string())?;
+        let rules = match machine.rules() {
+            // The snapshot will bring them.
+            Err(TableError::Discarded) => 0,
+            rules => rules.map_err(|error| error.to_string())?,
+        };
         if rules > limits.rules_known {
             return Err(TableError::Rules(rules, limits.rules_known).to_string());
         }
@@ -156,8 +162,9 @@ impl Shared {
         let inner = Inner {
             machine,
             last,
-            members: members.unwrap_or_default(),
+            members: members.clone().unwrap_or_default(),
             committed: last,
+            committed_members: members.unwrap_or_default(),
             hashes,
             installs: 0,
             least_copy: last.map_or(0, |id| id.index),
@@ -242,6 +249,9 @@ impl Shared {
         let mut results = Vec::with_capacity(entries.len());
         for entry in entries {
             inner.committed = Some(entry.log_id);
+            if let EntryPayload::Membership(membership) = &entry.payload {
+                inner.committed_members = Members::new(Some(entry.log_id), membership.clone());
+            }
             let is_applied = inner.last.is_some_and(|last| last.index >= entry.log_id.index);
             results.push(if is_applied || self.integrity.is_quarantined() {
                 Vec::new()
@@ -349,6 +359,7 @@ impl Shared {
         inner.hashes = Hashes::default();
         inner.hashes.push(last.index + 1, inner.machine.db().hash());
 
+        self.copy_lacks_space.store(false, Ordering::Relaxed);
         self.integrity.note_replaced();
         self.observe(inner, Taken::Snapshot);
         Ok(garbage)
@@ -377,8 +388,7 @@ impl Shared {
     /// could continue.
     pub fn release_log(&self, last: LogId) {
         let inner = &mut *self.lock();
-        // openraft uses the membership of a snapshot only if it sends or installs that snapshot.
-        let members = inner.members.clone();
+        let members = inner.committed_members.clone();
         self.set_durable(inner, last, members);
     }
 
@@ -548,6 +558,7 @@ impl Applier {
             let garbage = self.shared.show(&mut inner, installed, last, members.clone());
             let garbage = garbage.map_err(io::Error::other)?;
             inner.committed = Some(last);
+            inner.committed_members = members.clone();
             self.shared.set_durable(&mut inner, last, members);
             self.shared.integrity.note_caught_up();
             garbage

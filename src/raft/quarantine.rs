@@ -116,7 +116,7 @@ async fn record(core: &Core, finding: &Finding) {
         Cause::Outvoted => format!("{OUTVOTED}{}", finding.text),
         // The tables on the disk are from before the entry, and a fixed program can apply it.
         Cause::Entry => return,
-        // The next start finds no tables, and fetches a copy.
+        // The tables have left a note of their own.
         Cause::Space => return,
     };
     let disk = core.disk.clone();

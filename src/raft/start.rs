@@ -56,6 +56,10 @@ pub async fn open_tables(
     pool: &Arc<Pool>,
     wal: &mut Wal,
 ) -> Result<Opened, StartError> {
+    if let Some((machine, checkpoint)) = open_discarded(config, wal) {
+        return Ok(Opened { machine, checkpoint, suspicion: None, repaired: None });
+    }
+
     let mut suspicion = Suspicion::examine(config).await;
     let mut opened = open_fitting(config, wal);
     seam::settle().await;
@@ -80,6 +84,16 @@ pub async fn open_tables(
     let (machine, checkpoint) = opened?;
     check_log_not_rolled_back(config, wal, checkpoint.as_ref())?;
     Ok(Opened { machine, checkpoint, suspicion, repaired })
+}
+
+/// The tables of a master that has discarded them (invariant C6), if its log goes on where their note
+/// ends. A master that begins an epoch has no other master to get a copy from.
+fn open_discarded(config: &RaftConfig, wal: &Wal) -> Option<Tables> {
+    let (db, note) = Db::open_discarded(config.disk.clone(), TABLES, &config.limits)?;
+    let in_log = index_of(wal.purged())..=index_of(wal.last());
+    let is_usable = in_log.contains(&last_applied(Some(&note))) && !config.began_epoch;
+    guard!(DISCARD_IS_TAKEN_FOR_DAMAGE, is_usable)
+        .then(|| (Namespace::new(db, config.limits.clone()), Some(note)))
 }
 
 fn last_applied(checkpoint: Option<&pb::CheckpointMeta>) -> u64 {

@@ -41,8 +41,8 @@ pub(super) struct Changes {
 
 /// The table file and its temporary files, and who uses them.
 pub(super) struct Files {
-    disk: Arc<dyn Disk>,
-    path: String,
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) path: String,
     cache_bytes: usize,
     slack_bytes: u64,
     /// Counts the installed snapshots. A checkpoint that began before the last one is void. Locked
@@ -94,7 +94,7 @@ impl Files {
     }
 
     /// Makes the names of the files durable.
-    fn sync_names(&self) -> Result<(), TableError> {
+    pub(super) fn sync_names(&self) -> Result<(), TableError> {
         self.disk.sync_dir(self.directory()).map_err(|error| self.io_error(error))
     }
 
@@ -157,7 +157,7 @@ impl Files {
         Ok(())
     }
 
-    fn directory(&self) -> &str {
+    pub(super) fn directory(&self) -> &str {
         self.path.rsplit_once('/').map_or("", |(directory, _)| directory)
     }
 
@@ -182,7 +182,7 @@ impl Files {
     }
 
     /// Approximate disk space of a new file with all rows, bytes.
-    pub(super) fn rewrite_bytes(&self, row_bytes: u64) -> u64 {
+    fn rewrite_bytes(&self, row_bytes: u64) -> u64 {
         row_bytes * 2 + self.slack_bytes / 4
     }
 
@@ -218,11 +218,11 @@ impl Files {
         self.disk.space().map_or(true, |space| space.free >= bytes)
     }
 
-    fn temporary(&self, suffix: &str) -> String {
+    pub(super) fn temporary(&self, suffix: &str) -> String {
         format!("{}.{suffix}", self.path)
     }
 
-    fn io_error(&self, error: io::Error) -> TableError {
+    pub(super) fn io_error(&self, error: io::Error) -> TableError {
         TableError::Io { file: format!("{}/{}", self.disk.describe(), self.path), error }
     }
 }
@@ -249,16 +249,9 @@ impl InstallLock {
         let base = self.0.show(store)?;
         let mut epoch = self.0.epoch.lock();
         self.0.publish("install")?;
+        self.0.remove_note();
         *epoch += 1;
         Ok((*epoch, base))
-    }
-
-    /// Removes the table file durably, and keeps a running checkpoint from creating it again.
-    pub(super) fn remove_tables(self) -> Result<(), TableError> {
-        let files = &self.0;
-        let mut epoch = files.epoch.lock();
-        *epoch += 1;
-        super::Db::discard(&*files.disk, &files.path).map_err(|error| files.io_error(error))
     }
 }
 

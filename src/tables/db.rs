@@ -70,6 +70,7 @@ impl Db {
             let meta = base.meta()?;
             db.show(Some((store, base)), &meta);
             found = Some(meta);
+            files.remove_note();
         }
         db.files = Some(files);
         Ok((db, found))
@@ -317,11 +318,9 @@ impl Db {
         garbage
     }
 
-    /// About how much disk space another master needs for a snapshot of these tables, bytes.
-    pub fn snapshot_bytes(&self) -> u64 {
-        let Some(files) = &self.files else { return 0 };
-        let checkpointed = self.file_bytes() + self.pending_checkpoint_bytes();
-        files.rewrite_bytes(self.row_bytes).min(checkpointed)
+    /// The bytes of all rows and their keys. A table file takes up to three times as many.
+    pub fn row_bytes(&self) -> u64 {
+        self.row_bytes
     }
 
     /// Shows the rows of a checkpoint or snapshot on disk, under an empty overlay.

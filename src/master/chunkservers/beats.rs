@@ -61,11 +61,10 @@ impl Beat {
         self.disks.iter().filter(|disk| disk.takes_replicas())
     }
 
-    /// Whether deleting files can free space on this server. It cannot while the filesystems of all
-    /// these disks refuse to punch holes.
+    /// Whether deleting files surely frees their space on this server. It may not while the filesystem
+    /// of one of these disks refuses to punch holes.
     pub(crate) fn can_free_space(&self) -> bool {
-        let mut takers = self.takers().peekable();
-        let is_refused = takers.peek().is_some() && takers.all(|disk| disk.refuses_changes);
+        let is_refused = self.takers().any(|disk| disk.refuses_changes);
         !guard!(TRASH_EMPTIED_IN_VAIN, is_refused)
     }
 

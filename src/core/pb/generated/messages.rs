@@ -105,7 +105,7 @@ pub struct InspectReply {
     /// the last entry applied; 0 from version 0.5.0 or older
     #[prost(uint64, tag = "4")]
     pub applied: u64,
-    /// about how much disk space a copy of its tables takes
+    /// the least disk space that a copy of its tables takes
     #[prost(uint64, tag = "5")]
     pub copy_bytes: u64,
 }

@@ -588,6 +588,15 @@ fn class_too_wide(status: &StatusReply, limits: &Limits) -> Vec<Found> {
 
 /// A removed file that is both in the trash and in a snapshot keeps its space until it has left both.
 fn way_to_room(status: &StatusReply) -> String {
+    let is_refusing = |server: &&ServerStatus| server.disks.iter().any(|it| it.refuses_changes);
+    if let Some(server) = status.servers.iter().filter(|server| server.alive).find(is_refusing) {
+        return format!(
+            "raise the disk quota of chunkserver s{}, or delete other programs' files there: the \
+             quota is exhausted, so removing files or emptying the trash may free nothing",
+            server.server
+        );
+    }
+
     let history = status.history.clone().unwrap_or_default();
     let trash =
         (history.trash_bytes > 0).then_some("empty the trash (`mooseng history / --empty-trash`)");

@@ -3,7 +3,7 @@
 //! runs the limit is the quota of a copy-on-write filesystem.
 //!
 //! Checked: the follower starts although its disk is full. It keeps its tables while no copy would fit,
-//! and while another master is down (C6). Afterwards it catches up, also if it is killed without tables,
+//! and while another master is down (C6). Afterwards it catches up, also after a restart without tables,
 //! and the cluster survives the loss of another master (O3, O7).
 
 use crate::upkeep::load::with_mount;
@@ -34,9 +34,9 @@ pub const SCENARIO: Scenario = Scenario {
 const DISCARDED: &str = "followers that discarded their tables";
 /// The masters store files of this size themselves.
 const FILE_BYTES: usize = 500;
-/// The follower's disk has room for about a third of these.
+/// The follower's disk has room for about a fifth of these.
 const FILES: u32 = 1500;
-const KEPT_FILES: u32 = 200;
+const KEPT_FILES: u32 = 100;
 /// Longer than a follower waits before it discards its tables.
 const PATIENCE: Duration = Duration::from_secs(12);
 const CAUGHT_UP: Duration = Duration::from_secs(60);
@@ -54,7 +54,7 @@ async fn run(seed: u64) {
     day.leader().await;
     let [full, other] = day.followers().try_into().expect("three masters");
     let disk = world.disks(&full)[0].clone();
-    let room = world.rng("room").range(1 << 20, 5 << 18);
+    let room = world.rng("room").range(640 << 10, 768 << 10);
     if has_quota {
         disk.leave_quota(room, RESERVE)
     } else {
@@ -133,6 +133,22 @@ async fn keeps_tables(day: &Day, name: &str, although: &str) {
     }
 }
 
+/// O7: another program takes the space that the master has freed. The master still starts, under its id.
+async fn restarts_without_room(day: &Day, name: &str) {
+    let disk = day.world.disks(name)[0].clone();
+    let id = running(day, name).node();
+    disk.set_faults(|faults| faults.full = true);
+    sleep(Duration::from_millis(day.world.rng("kill").range(100, 3000))).await;
+
+    day.world.kill(name);
+    day.world.restart(name).await;
+    sleep(Duration::from_secs(3)).await;
+    if running(day, name).node() != id {
+        violation(Oracle::Availability, format!("{name} has given up its id, and so its vote"));
+    }
+    disk.set_faults(|faults| faults.full = false);
+}
+
 /// O7: the master gets everything that the others have applied by now.
 async fn catches_up(day: &Day, name: &str, is_killed_without_tables: bool) {
     let Day { world, cluster, .. } = day;
@@ -152,9 +168,7 @@ async fn catches_up(day: &Day, name: &str, is_killed_without_tables: bool) {
     if has_discarded(&node) {
         stats::count(DISCARDED);
         if is_killed_without_tables {
-            sleep(Duration::from_millis(world.rng("kill").below(20))).await;
-            world.kill(name);
-            world.restart(name).await;
+            restarts_without_room(day, name).await;
         }
     }
 

@@ -63,6 +63,7 @@ async fn run(seed: u64) {
         );
     }
     is_readable(&day).await;
+    names_the_quota(&day).await;
 
     disks.iter().for_each(|disk| disk.set_faults(|faults| faults.quota_exhausted = false));
     sleep(Duration::from_secs(10)).await;
@@ -102,6 +103,15 @@ async fn is_readable(day: &Day) {
         }
     })
     .await;
+}
+
+/// O21: the remedy for the full disks is one that works.
+async fn names_the_quota(day: &Day) {
+    let status = day.cluster.status(&day.world).await.expect("a leader");
+    let full = status.problems.iter().find(|it| it.check == "disks_full");
+    if !full.is_some_and(|problem| problem.remedy.starts_with("raise the disk quota")) {
+        violation(Oracle::Monitoring, format!("the quotas are exhausted, but: {full:?}"));
+    }
 }
 
 /// Writes and syncs a file. Returns whether it has fitted.
