@@ -96,13 +96,13 @@ fn copy_bytes_of_majority(
 }
 
 /// Whether a copy of this size would fit in the place of this master's state, and leave room for a
-/// log segment. The real copy may be larger. But then the master is no less useful than it is now.
+/// log segment and a checkpoint. The real copy may be larger. But then the master is no less useful than it is now.
 fn would_fit(core: &Core, copy_bytes: u64) -> bool {
     let segment_bytes = core.limits.wal_segment_bytes;
     let log_bytes = (core.log.with_wal(|wal| wal.segments()) - 1) * segment_bytes;
     let table_bytes = core.shared.lock().machine.db().file_bytes();
     let room = core.space.obtainable_bytes().saturating_add(table_bytes + log_bytes);
-    room >= copy_bytes + segment_bytes
+    room >= copy_bytes + segment_bytes + core.limits.table_slack_bytes / 4
 }
 
 /// Discards the tables and the log up to `committed`, unless this master has moved on meanwhile or is

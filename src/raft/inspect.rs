@@ -172,7 +172,7 @@ impl Core {
         }
 
         let applied = self.applied().0;
-        let copy_bytes = self.shared.lock().machine.db().row_bytes();
+        let copy_bytes = self.shared.lock().machine.db().snapshot_bytes();
         let index = index.min(applied);
         let (index, state_hash) = self.hash_at(index).map_or((0, 0), |hash| (index, hash));
         let holds_rules = self.has_hold_file().map_err(failed)?;

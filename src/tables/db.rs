@@ -318,9 +318,11 @@ impl Db {
         garbage
     }
 
-    /// The bytes of all rows and their keys. A table file takes up to three times as many.
-    pub fn row_bytes(&self) -> u64 {
-        self.row_bytes
+    /// The least disk space of a table file that is filled from a snapshot of these tables, bytes. redb
+    /// fills its pages if keys ascend, and stores two offsets with each row.
+    pub fn snapshot_bytes(&self) -> u64 {
+        let packed = self.row_bytes + self.rows * size_of::<[u32; 2]>() as u64;
+        packed + packed / 16
     }
 
     /// Shows the rows of a checkpoint or snapshot on disk, under an empty overlay.

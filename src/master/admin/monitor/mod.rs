@@ -36,6 +36,8 @@ const SAMPLED_EVERY: Duration = Duration::from_secs(60);
 const UNHEARD_CHECKS: u64 = 3;
 /// During an outage, a master looks this often whether it has become the leader.
 const LEADERSHIP_POLLED_EVERY: Duration = Duration::from_millis(50);
+/// A leader waits this long for the other masters' reports before it records its own outage.
+const SURVEY_PATIENCE: Duration = Duration::from_millis(100);
 /// Most events in one command, and most that wait for one.
 const EVENTS_AT_ONCE: usize = 64;
 /// Longest subject and text of an event, bytes.
@@ -233,11 +235,29 @@ impl Watcher {
             return Ok(());
         }
         self.begin_term(shared)?;
-        let status = status::of_cluster(shared).await.map(Arc::new);
+        let status = self.survey(shared).await.map(Arc::new);
         *monitor.latest.lock() = status.as_ref().ok().cloned();
         let status = status?;
         self.tell_outage(shared, &status);
         self.commit(shared, &status).await
+    }
+
+    /// The status of the cluster. A silent master delays it, and this one may be the only witness of an
+    /// outage. So that is recorded meanwhile, although another master might report a longer one.
+    async fn survey(&mut self, shared: &Shared) -> Result<pb::StatusReply, Failure> {
+        let mut survey = Box::pin(status::of_cluster(shared));
+        let own = shared.monitor.unrecorded_outage(|| shared.raft.view());
+        if own.is_zero() || self.told_outage || !guard!(OUTAGE_WAITS_FOR_SURVEY, true) {
+            return survey.await;
+        }
+        if let Ok(status) = tokio::time::timeout(SURVEY_PATIENCE, &mut survey).await {
+            return status;
+        }
+
+        self.tell_outage_of(shared, shared.raft.node().get(), own.as_millis() as u64);
+        let events = std::mem::take(&mut *shared.monitor.happened.lock());
+        self.propose(shared, pb::MonitorCmd { events, ..Default::default() }).await?;
+        survey.await
     }
 
     fn begin_outage(&self, shared: &Shared, since: Mono) -> Result<(), Failure> {
@@ -269,14 +289,17 @@ impl Watcher {
         let longest = status.masters.iter().max_by_key(|master| master.leaderless_ms);
         if let Some(master) = longest.filter(|master| master.leaderless_ms > 0 && !self.told_outage)
         {
-            let node = master.node;
-            let time = checks::span(master.leaderless_ms);
-            let text = format!(
-                "the cluster has a leader again; master m{node} had no leader for about {time}"
-            );
-            shared.monitor.happened(outages::NO_LEADER, Severity::Critical, &text);
-            self.told_outage = true;
+            self.tell_outage_of(shared, master.node, master.leaderless_ms);
         }
+    }
+
+    fn tell_outage_of(&mut self, shared: &Shared, node: u64, leaderless_ms: u64) {
+        let time = checks::span(leaderless_ms);
+        let text = format!(
+            "the cluster has a leader again; master m{node} had no leader for about {time}"
+        );
+        shared.monitor.happened(outages::NO_LEADER, Severity::Critical, &text);
+        self.told_outage = true;
     }
 
     /// A new leader reads from the events which problems earlier leaders have left open.
@@ -337,11 +360,17 @@ impl Watcher {
         });
         let hosts = changed_hosts(shared, status).map_err(shared.stops())?;
         let has_news = sample.is_some() || !events.is_empty() || hosts != Default::default();
-        if shared.raft.has(Feature::Monitor) && has_news {
-            let is_sampled = sample.is_some() && shared.raft.has(Feature::Rates);
-            let servers =
-                status.servers.iter().filter(|_| is_sampled).filter_map(sample_of).collect();
-            let command = pb::MonitorCmd { events, sample, servers, ..hosts };
+        if !has_news {
+            return Ok(());
+        }
+
+        let is_sampled = sample.is_some() && shared.raft.has(Feature::Rates);
+        let servers = status.servers.iter().filter(|_| is_sampled).filter_map(sample_of).collect();
+        self.propose(shared, pb::MonitorCmd { events, sample, servers, ..hosts }).await
+    }
+
+    async fn propose(&mut self, shared: &Shared, command: pb::MonitorCmd) -> Result<(), Failure> {
+        if shared.raft.has(Feature::Monitor) {
             let command = pb::proposal::Kind::Monitor(command);
             // If the outcome is unknown, the next check reads from the tables what is open.
             shared.propose(command).await.inspect_err(|_| self.term = Term::default())?;

@@ -35,7 +35,7 @@ const DISCARDED: &str = "followers that discarded their tables";
 /// The masters store files of this size themselves.
 const FILE_BYTES: usize = 500;
 /// The follower's disk has room for about a fifth of these.
-const FILES: u32 = 1500;
+const FILES: u32 = 1800;
 const KEPT_FILES: u32 = 100;
 /// Longer than a follower waits before it discards its tables.
 const PATIENCE: Duration = Duration::from_secs(12);
@@ -61,8 +61,7 @@ async fn run(seed: u64) {
         disk.leave_free(room, RESERVE)
     }
 
-    make_files(&day, 0..FILES).await;
-    world.kill(&full);
+    tokio::join!(biased; make_files(&day, 0..FILES), kill_when_stalled(&day, &full));
     world.restart(&full).await;
     keeps_tables(&day, &full, "no copy fits on its disk").await;
 
@@ -109,6 +108,19 @@ async fn remove_files(day: &Day, numbers: Range<u32>) {
     .await;
     // The masters purge the removed files after some seconds.
     sleep(Duration::from_secs(10)).await;
+}
+
+/// Kills the master after its checkpoints have taken all space, but before it discards its tables.
+async fn kill_when_stalled(day: &Day, name: &str) {
+    let node = running(day, name);
+    let is_stalled = || match day.cluster.leader(&day.world) {
+        Some(leader) if leader.applied().get() > node.applied().get() + 100 => Ok(()),
+        _ => Err(format!("{name} keeps up on a disk that is too small")),
+    };
+    within("ms until a full follower stalled", CAUGHT_UP, trace::now_ns(), is_stalled).await;
+
+    sleep(Duration::from_secs(2)).await;
+    day.world.kill(name);
 }
 
 fn has_discarded(node: &RaftNode) -> bool {

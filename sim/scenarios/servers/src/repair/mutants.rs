@@ -24,6 +24,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "files on silent servers are not listed as unreadable";
     SECOND_OUTAGE_IN_TERM_UNTOLD in [outage_events 4]:
         "no event records the second outage in one term";
+    OUTAGE_WAITS_FOR_SURVEY in [outage_events 4]:
+        "no event records an outage if its only witness dies while it waits for a silent master";
     OUTAGE_WAITS_FOR_CHECK in [outage_events 8]:
         "no event records an outage if its only witness leads for less than the time between checks";
     LONE_MASTER_REPORTS_OUTAGE in [outage_events 4]:

@@ -37,6 +37,8 @@ pub const SCENARIO: Scenario = Scenario {
 enum Aftermath {
     Handovers,
     LeaderDies,
+    /// The same while the old leader is cut off, so that the new one waits for its report.
+    LeaderDiesWaiting,
     WitnessIsLate,
 }
 
@@ -66,7 +68,12 @@ async fn run(seed: u64) {
         check_recorded(&day, before).await;
     }
 
-    for aftermath in [Aftermath::Handovers, Aftermath::LeaderDies, Aftermath::WitnessIsLate] {
+    for aftermath in [
+        Aftermath::Handovers,
+        Aftermath::LeaderDies,
+        Aftermath::LeaderDiesWaiting,
+        Aftermath::WitnessIsLate,
+    ] {
         let before = outage_events(&day);
         let [witness, follower] = day.followers().try_into().expect("there are two followers");
         let absent = [day.leader().await, follower];
@@ -75,6 +82,11 @@ async fn run(seed: u64) {
         match aftermath {
             Aftermath::Handovers => replace_next_leaders(&day).await,
             Aftermath::LeaderDies => kill_next_leader(&day).await,
+            Aftermath::LeaderDiesWaiting => {
+                silence(&day.world, &absent[0]);
+                kill_next_leader(&day).await;
+                day.world.no_holes();
+            }
             Aftermath::WitnessIsLate => {
                 silence(&day.world, &witness);
                 sleep(RECORDED_WITHIN).await;
