@@ -177,23 +177,24 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 /// the only one that knows of the outage. Returns when the wait began if the process was paused in it.
 async fn await_check(shared: &Shared) -> Option<Mono> {
     let began = seam::now();
-    let is_in_outage = shared.monitor.outages.lock().is_ongoing();
-    let leads_again = async {
-        if !guard!(OUTAGE_WAITS_FOR_CHECK, is_in_outage) {
-            return std::future::pending().await;
-        }
-        loop {
-            tokio::time::sleep(LEADERSHIP_POLLED_EVERY).await;
-            let raft = &shared.raft;
-            if raft.is_leader_ready() && !raft.is_unheard_for(shared.limits.server_suspect) {
-                return;
-            }
-        }
-    };
-    _ = tokio::time::timeout(shared.limits.check_period, leads_again).await;
+    _ = tokio::time::timeout(shared.limits.check_period, leads_again(shared)).await;
 
     let longest = shared.limits.check_period + shared.limits.server_suspect;
     (seam::now().since(began) > longest).then_some(began)
+}
+
+/// Returns when this master ends its present outage as the leader; never if there is no outage.
+async fn leads_again(shared: &Shared) {
+    if !guard!(OUTAGE_WAITS_FOR_CHECK, shared.monitor.outages.lock().is_ongoing()) {
+        return std::future::pending().await;
+    }
+    loop {
+        tokio::time::sleep(LEADERSHIP_POLLED_EVERY).await;
+        let raft = &shared.raft;
+        if raft.is_leader_ready() && !raft.is_unheard_for(shared.limits.server_suspect) {
+            return;
+        }
+    }
 }
 
 impl Watcher {
@@ -211,7 +212,12 @@ impl Watcher {
             tokio::time::sleep(shared.limits.election_max).await;
         }
         if shared.raft.is_unheard_for(patience) {
-            let status = status::own(shared, "no leader is known").await;
+            let status = tokio::select! {
+                biased;
+                status = status::own(shared, "no leader is known") => status,
+                // The next check comes at once.
+                () = leads_again(shared) => return Ok(()),
+            };
             if let Err(failure) = &status {
                 *monitor.latest.lock() = None;
                 if !std::mem::replace(&mut self.told_removal, true) {
