@@ -38,7 +38,12 @@ fn flip_in_memory(pid: u32, word: &[u8]) -> usize {
             continue;
         }
         for (at, _) in bytes.windows(word.len()).enumerate().filter(|(_, found)| *found == word) {
-            flips += usize::from(memory.write_at(&[word[0] ^ 1], start + at as u64).is_ok());
+            // The search takes long, and the allocator may have reused the place meanwhile.
+            let address = start + at as u64;
+            let mut present = vec![0; word.len()];
+            if memory.read_exact_at(&mut present, address).is_ok() && present == word {
+                flips += usize::from(memory.write_at(&[word[0] ^ 1], address).is_ok());
+            }
         }
     }
     flips
