@@ -96,7 +96,8 @@ fn copy_bytes_of_majority(
 }
 
 /// Whether a copy of this size would fit in the place of this master's state, and leave room for a
-/// log segment and a checkpoint. The real copy may be larger. But then the master is no less useful than it is now.
+/// log segment and a checkpoint. The real copy may be larger, but then the master is no less useful
+/// than it is now.
 fn would_fit(core: &Core, copy_bytes: u64) -> bool {
     let segment_bytes = core.limits.wal_segment_bytes;
     let log_bytes = (core.log.with_wal(|wal| wal.segments()) - 1) * segment_bytes;

@@ -24,6 +24,7 @@ extern crate madsim_tokio as tokio;
 
 mooseng_core::assert_same_world!();
 
+mod append;
 mod clocks;
 mod contact;
 mod copies;

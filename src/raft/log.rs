@@ -219,24 +219,78 @@ impl Log {
         self.sync_aside().await?;
 
         self.pace.begin();
-        while guard!(SHORTAGE_FENCES_LOG, !self.is_stopping.load(Ordering::Relaxed)) {
-            let (job, is_preparing) = self.with_wal(|wal| (wal.spare_wanted(), wal.is_preparing()));
-            match job {
-                Some(job) => {
-                    let spare = seam::blocking(move || job.run()).await;
-                    self.with_wal(|wal| wal.add_spare(spare));
-                }
-                None if is_preparing => tokio::time::sleep(SHORT_SYNC).await,
-                // A segment is free, or the disk has an error that the log will report.
-                None => break,
-            }
-            if self.with_wal(|wal| wal.shortage().is_some() && !wal.has_room(payload_bytes)) {
+        let lacks_room = || !self.with_wal(|wal| wal.has_room(payload_bytes));
+        while guard!(SHORTAGE_FENCES_LOG, lacks_room()) && self.prepare_segment(payload_bytes).await
+        {
+            if lacks_room() && self.with_wal(|wal| wal.shortage().is_some()) {
                 mark!("raft: the log waits for a segment");
                 tokio::time::sleep(SHORTAGE_PAUSE).await;
             }
         }
         self.pace.end(None);
         Ok(())
+    }
+
+    /// Tries to prepare a segment for this entry, or waits a moment for the attempt of another task.
+    /// False if waiting is useless: the master stops, or the disk has an error that the log will
+    /// report. The caller has the turn.
+    async fn prepare_segment(&self, payload_bytes: usize) -> bool {
+        if self.is_stopping.load(Ordering::Relaxed) {
+            return false;
+        }
+
+        self.with_wal(|wal| wal.expect_entry(payload_bytes));
+        let (job, is_preparing) = self.with_wal(|wal| (wal.spare_wanted(), wal.is_preparing()));
+        match job {
+            Some(job) => {
+                let spare = seam::blocking(move || job.run()).await;
+                self.with_wal(|wal| wal.add_spare(spare));
+            }
+            None if is_preparing => tokio::time::sleep(SHORT_SYNC).await,
+            None => return false,
+        }
+        true
+    }
+
+    /// How many of the entries with payloads of these lengths may go to openraft now, from the first
+    /// on. It is 0 only if the disk is full, or no file can be opened.
+    ///
+    /// openraft's core does nothing else while the log waits for a segment: it neither votes nor purges.
+    /// So an entry's segment is prepared here, before the core gets the entry.
+    pub async fn admit(&self, payload_bytes: &[usize]) -> usize {
+        loop {
+            let (count, is_short) = self.with_wal(|wal| {
+                (wal.accepts(payload_bytes.iter().copied()), wal.shortage().is_some())
+            });
+            if !guard!(ENTRIES_ADMITTED_WITHOUT_ROOM, true) && !is_short {
+                return payload_bytes.len();
+            }
+            if count > 0 || is_short || payload_bytes.is_empty() {
+                return count;
+            }
+
+            // The turn must outlast a caller that is dropped.
+            let task = seam::spawn(self.clone().prepare_for(payload_bytes[0]));
+            if !task.await.unwrap_or(false) {
+                return payload_bytes.len();
+            }
+        }
+    }
+
+    /// Repeats [`Log::prepare_segment`] until the log accepts the entry or has a shortage.
+    async fn prepare_for(self, payload_bytes: usize) -> bool {
+        let _turn = self.turn.lock().await;
+        let is_undecided =
+            |wal: &mut Wal| wal.accepts([payload_bytes]) == 0 && wal.shortage().is_none();
+
+        self.pace.begin();
+        let mut is_useful = true;
+        while is_useful && self.with_wal(is_undecided) {
+            mark!("raft: an entry waits for its segment");
+            is_useful = self.prepare_segment(payload_bytes).await;
+        }
+        self.pace.end(None);
+        is_useful
     }
 
     /// Ends all waits for space, now and later.

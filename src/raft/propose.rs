@@ -41,6 +41,8 @@ pub struct Waiting {
 pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
     // The proposal for which the last entry had no room.
     let mut left_over: Option<Waiting> = None;
+    // The length of the last entry, which may not be in the log yet.
+    let mut previous_bytes = 0;
     loop {
         let first = match left_over.take() {
             Some(waiting) => waiting,
@@ -73,13 +75,13 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
         if batch.iter().any(|waiting| core.may_be_repeat(&waiting.proposal)) {
             batch = Box::pin(without_repeats(&core, batch)).await;
         }
-        if guard!(SHORTAGE_FENCES_LOG, lacks_segment(&core, bytes)) {
-            // A handover needs all slots, and may be the only end of this wait.
-            let kept = (!guard!(FULL_LOG_BLOCKS_HANDOVER, true)).then_some(slots);
+        let accepts_both = core.log.with_wal(|wal| wal.accepts([previous_bytes, bytes]) == 2);
+        if guard!(SHORTAGE_FENCES_LOG, !accepts_both) {
+            drop(slots);
             wait_for_segment(&core, bytes).await;
-            drop(kept);
             slots = take_slots().await;
         }
+        previous_bytes = bytes;
         maybe!(batch.len() > 1, "raft: proposals packed");
         let (proposals, answers): (Vec<_>, Vec<_>) = batch
             .into_iter()
@@ -186,14 +188,14 @@ async fn without_repeats(core: &Core, batch: Vec<Waiting>) -> Vec<Waiting> {
         .collect()
 }
 
-/// Whether the log has no room for an entry of about this length.
-fn lacks_segment(core: &Core, bytes: usize) -> bool {
-    !core.log.with_wal(|wal| wal.accepts(1, bytes))
-}
-
-/// Waits until a checkpoint has freed a segment, or another master leads.
+/// Waits until the log has room for an entry of about this length, or another master leads.
 async fn wait_for_segment(core: &Core, bytes: usize) {
-    while lacks_segment(core, bytes) && core.is_leader() {
+    // The entries in flight come first.
+    let all_slots = core.slots.acquire_many(IN_FLIGHT_MAX).await;
+    // A handover needs all slots, and may be the only end of this wait.
+    let _kept = (!guard!(FULL_LOG_BLOCKS_HANDOVER, true)).then_some(all_slots);
+
+    while core.is_leader() && core.log.admit(&[bytes]).await == 0 {
         mark!("raft: proposals wait for a segment");
         core.shared.wanted.notify_one();
         tokio::time::sleep(core.limits.heartbeat).await;

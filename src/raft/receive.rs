@@ -21,7 +21,6 @@ use mooseng_core::seam::Mutex;
 use mooseng_core::{guard, mark, maybe, pb, seam, shrunk};
 use mooseng_tables::{Install, TableError};
 use mooseng_wire::{Call, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
-use openraft::entry::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendError};
 use openraft::rt::WatchReceiver;
 use std::sync::Arc;
@@ -67,7 +66,7 @@ fn bad(why: String) -> Refusal {
     Refusal::new(RefusalCode::BadRequest, why)
 }
 
-fn fatal(error: impl std::error::Error) -> Refusal {
+pub(super) fn fatal(error: impl std::error::Error) -> Refusal {
     Refusal::new(RefusalCode::ShuttingDown, error.to_string())
 }
 
@@ -236,8 +235,7 @@ impl Core {
         let (result, vote) = if self.confirms_while_busy(&rpc, request.process) {
             (Appended::Partial, None)
         } else {
-            self.admit(&rpc.entries, incoming.payload.len()).await?;
-            match self.raft.append_entries(rpc).await.map_err(fatal)? {
+            match self.append(rpc).await? {
                 Ok(_) => (Appended::Success, None),
                 Err(AppendError::Conflict { .. }) => (Appended::Conflict, None),
                 Err(AppendError::HigherVote(vote)) => (Appended::HigherVote, Some(vote)),
@@ -272,25 +270,6 @@ impl Core {
             && self.peers.contact.promise(rpc.vote, self.limits.promise());
         maybe!(confirms, "raft: a busy follower confirms its leader");
         confirms
-    }
-
-    /// Slows the leader down while this follower's disk is nearly full, and refuses commands for which
-    /// the log has no room. The leader sends them again.
-    async fn admit(&self, entries: &[Entry], bytes: usize) -> Result<(), Refusal> {
-        if !entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Normal(_))) {
-            return Ok(());
-        }
-        if self.space.is_scarce(&self.limits) && !self.is_quarantined() {
-            let _ =
-                tokio::time::timeout(self.limits.append_deadline / 2, self.wait_for_room()).await;
-        }
-        if guard!(SHORTAGE_FENCES_LOG, !self.log.with_wal(|wal| wal.accepts(entries.len(), bytes)))
-        {
-            mark!("raft: entries refused for want of a segment");
-            let why = "its disk is full, or it has no file descriptor for a log segment";
-            return Err(Refusal::new(RefusalCode::NoSpace, why));
-        }
-        Ok(())
     }
 
     async fn handle_inspect(&self, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {

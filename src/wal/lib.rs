@@ -18,6 +18,7 @@
 //! has space. A purge after a checkpoint frees old segments for reuse, which takes no room on the
 //! disk. The same holds if the process has no file descriptor left. The caller must ask
 //! [`Wal::has_room`] before it adds records: if a record finds no segment, the log is fenced.
+//! [`Wal::accepts`] tells in advance which entries leave room for votes and purges.
 
 // The unit tests run in the real world.
 #![cfg(not(all(test, feature = "sim")))]
@@ -26,6 +27,7 @@ mooseng_core::assert_same_world!();
 
 mod record;
 mod recover;
+mod room;
 mod segments;
 #[cfg(test)]
 mod tests;
@@ -169,11 +171,6 @@ enum Syncing {
     Segment(u64),
     VoteFile,
 }
-
-/// Entries leave this part of the last segment to the records that free other segments.
-const MARGIN_PART: u64 = 8;
-/// No vote, purge or position has a longer body.
-const SHORT_BODY_BYTES_MAX: usize = 64;
 
 /// The open log. It has one owner; calls are synchronous and ordered.
 pub struct Wal {
@@ -550,34 +547,6 @@ impl Wal {
     /// freed since.
     pub fn shortage(&self) -> Option<Shortage> {
         if self.is_refused { Some(Shortage::Space) } else { self.segments.shortage() }
-    }
-
-    /// Whether an entry with a payload of this length fits into the active segment. For any other
-    /// record the length is 0.
-    pub fn fits(&self, payload_bytes: usize) -> bool {
-        let body_bytes = (record::ENTRY_PREFIX_BYTES + payload_bytes).max(SHORT_BODY_BYTES_MAX);
-        record::record_bytes(body_bytes) as u64 <= self.bytes_left()
-    }
-
-    /// Whether such a record can be added without creating a file.
-    pub fn has_room(&self, payload_bytes: usize) -> bool {
-        self.fits(payload_bytes) || self.segments.has_free()
-    }
-
-    /// Whether the log should take `count` entries with so many bytes in all. During a shortage the
-    /// end of the last segment is kept for votes and purges.
-    pub fn accepts(&self, count: usize, payload_bytes: usize) -> bool {
-        if self.shortage().is_none() || self.segments.has_free() {
-            return true;
-        }
-        let overhead = count * (record::record_bytes(record::ENTRY_PREFIX_BYTES) + SECTOR_BYTES);
-        let margin = self.segments.active().len / MARGIN_PART;
-        (payload_bytes + overhead) as u64 + margin <= self.bytes_left()
-    }
-
-    fn bytes_left(&self) -> u64 {
-        let used = self.offset + self.pending.len() as u64;
-        self.segments.active().len.saturating_sub(used)
     }
 
     /// Position in `entries` of the entry at this log index.

@@ -65,12 +65,15 @@ pub struct Segments {
     segment_bytes: u64,
     /// By generation.
     live: BTreeMap<u64, Segment>,
+    /// The longest is last, and is used first.
     free: Vec<Segment>,
     /// Each with the sequence of the purge that retired it.
     retired: Vec<(u64, Segment)>,
     next_slot: u64,
     /// The highest generation so far.
     generation_seen: u64,
+    /// The length of the next spare: `segment_bytes`, or more while a long entry waits for it.
+    spare_bytes: u64,
     /// Whether a [`SpareJob`] is under way.
     preparing: bool,
     shortage: Option<Shortage>,
@@ -100,6 +103,9 @@ impl Segments {
             synced.map_err(|e| WalError::io(&*disk, &segment.path(), "sync", &e))?;
             free.push(segment);
         }
+        free.sort_by_key(|segment| segment.len);
+
+        let segment_bytes = segment_bytes.next_multiple_of(super::SECTOR_BYTES as u64);
         let slots = live.values().chain(&free).map(|segment| segment.slot);
         Ok(Segments {
             next_slot: slots.max().map_or(0, |slot| slot + 1),
@@ -110,7 +116,8 @@ impl Segments {
                 0 => mooseng_core::seam::rng::random_range(1, 1 << 40),
                 seen => seen,
             },
-            segment_bytes: segment_bytes.next_multiple_of(super::SECTOR_BYTES as u64),
+            segment_bytes,
+            spare_bytes: segment_bytes,
             disk,
             live,
             free,
@@ -169,15 +176,21 @@ impl Segments {
             self.retired.drain(..).partition(|(sequence, _)| *sequence <= durable);
         self.retired = waiting;
         for (_, segment) in freed {
-            self.free.push(segment);
+            self.add_free(segment);
             self.keep_free(FREE_MAX);
+            self.spare_bytes = self.segment_bytes;
             self.shortage = None;
         }
     }
 
-    /// Removes all but `most` of the free segments.
+    fn add_free(&mut self, segment: Segment) {
+        let at = self.free.partition_point(|other| other.len <= segment.len);
+        self.free.insert(at, segment);
+    }
+
+    /// Removes all but the `most` longest free segments.
     pub fn keep_free(&mut self, most: usize) {
-        for segment in self.free.drain(most.min(self.free.len())..) {
+        for segment in self.free.drain(..self.free.len().saturating_sub(most)) {
             // If this fails, the file only wastes space until the next start finds it.
             let _ = self.disk.remove(&segment.path());
         }
@@ -194,14 +207,19 @@ impl Segments {
             // Too short, for an unusually large record or after a change of the settings.
             Some(segment) => prepare(&*self.disk, segment.slot, len)?,
             None => {
-                let slot = self.next_slot;
-                self.next_slot += 1;
+                let slot = self.new_slot();
                 prepare(&*self.disk, slot, len)?
             }
         };
+        self.spare_bytes = self.segment_bytes;
         self.generation_seen += 1;
         self.live.insert(self.generation_seen, Segment { last_index: 0, ..segment });
         Ok(())
+    }
+
+    fn new_slot(&mut self) -> u64 {
+        self.next_slot += 1;
+        self.next_slot - 1
     }
 
     /// Writes valid records at the end of the active segment again, as recovery has read them. If a
@@ -221,6 +239,11 @@ impl Segments {
         self.disk.sync_dir(DIR).map_err(|e| WalError::io(&*self.disk, DIR, "sync", &e))
     }
 
+    /// Makes the next spare at least so long.
+    pub fn want_spare_of(&mut self, bytes: u64) {
+        self.spare_bytes = self.spare_bytes.max(bytes.next_multiple_of(super::SECTOR_BYTES as u64));
+    }
+
     /// The job of preparing a spare segment. `None` if a segment is free, about to become free, or
     /// being prepared.
     pub fn spare_wanted(&mut self) -> Option<SpareJob> {
@@ -232,12 +255,11 @@ impl Segments {
             return None;
         }
         self.preparing = true;
-        self.next_slot += 1;
-        Some(SpareJob {
-            disk: self.disk.clone(),
-            slot: self.next_slot - 1,
-            len: self.segment_bytes,
-        })
+
+        // A process that was killed while it prepared a segment leaves a short one.
+        let short = self.free.pop_if(|segment| segment.len < self.segment_bytes);
+        let slot = short.map_or_else(|| self.new_slot(), |segment| segment.slot);
+        Some(SpareJob { disk: self.disk.clone(), slot, len: self.spare_bytes })
     }
 
     /// Takes the result of the job. A failure is not an error of the log, which may never need this
@@ -247,8 +269,10 @@ impl Segments {
         match spare {
             Ok(spare) => {
                 self.shortage = None;
-                self.free.push(spare.0);
+                self.add_free(spare.0);
             }
+            // A purge has freed a segment meanwhile.
+            Err(_) if self.has_free() => self.shortage = None,
             Err(WalError::Io { shortage: shortage @ Some(_), .. }) => self.shortage = shortage,
             // The disk has space but another problem, so the leader need not refuse operations. If
             // the log needs the segment later and cannot prepare it then either, the log is fenced.
@@ -264,9 +288,20 @@ impl Segments {
         self.shortage
     }
 
-    /// Whether a segment is ready for use, or will be after the next sync.
+    /// Whether a segment of the wanted length is ready for use, or will be after the next sync.
     pub fn has_free(&self) -> bool {
-        !self.free.is_empty() || !self.retired.is_empty()
+        self.next_len().is_some_and(|len| len >= self.spare_bytes)
+    }
+
+    /// The length of the segment that follows the active one; `None` if that would take disk space.
+    pub fn next_len(&self) -> Option<u64> {
+        let unused = self.free.iter().chain(self.retired.iter().map(|(_, segment)| segment));
+        unused.map(|segment| segment.len).max().filter(|len| *len >= self.segment_bytes)
+    }
+
+    /// The configured length of a segment.
+    pub fn usual_len(&self) -> u64 {
+        self.segment_bytes
     }
 
     /// Whether a [`SpareJob`] is under way.

@@ -478,6 +478,52 @@ fn a_full_disk_is_reported_while_the_log_has_room() {
     wal.append(&[entry(1, index + 1, 3000)]).expect("the log continues in a freed segment");
 }
 
+fn add_spare(wal: &mut Wal) {
+    let job = wal.spare_wanted().expect("wants a spare");
+    wal.add_spare(job.run());
+}
+
+#[test]
+fn accepted_entries_need_no_disk_space_and_leave_room_for_a_vote() {
+    let _alone = alone();
+    for len in (0..9000).step_by(97) {
+        let disk = MemDisk::with_write_cache();
+        let mut wal = open(&disk).expect("opens");
+        wal.expect_entry(len);
+        add_spare(&mut wal);
+        disk.set_full(true);
+
+        let mut last = 0;
+        while let count @ 1.. = wal.accepts([len; 50]) as u64 {
+            let entries = Vec::from_iter((1..=count).map(|at| entry(1, last + at, len)));
+            wal.append(&entries).expect("there is room");
+            wal.sync().expect("synced");
+            last += count;
+        }
+
+        assert!(last > 0, "an entry of {len} bytes is not accepted");
+        wal.save_vote(vote(2, 1)).expect("there is room");
+    }
+}
+
+#[test]
+fn a_partly_prepared_segment_does_not_count_as_free() {
+    let _alone = alone();
+    let disk = MemDisk::with_write_cache();
+    drop(open(&disk).expect("opens"));
+    disk.put(&recover::slot_path(7), vec![0; 1024]);
+
+    let mut wal = open(&disk).expect("opens");
+    wal.append(&[entry(1, 1, 2500)]).expect("appended");
+    assert!(!wal.has_room(2500));
+
+    let files = disk.files().len();
+    add_spare(&mut wal);
+    assert_eq!(disk.files().len(), files, "the short file is completed");
+    disk.set_full(true);
+    wal.append(&[entry(1, 2, 2500)]).expect("there is a spare");
+}
+
 #[test]
 fn a_failure_to_prepare_a_segment_does_not_count_as_a_full_disk() {
     let _alone = alone();

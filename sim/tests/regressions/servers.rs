@@ -35,6 +35,8 @@ pub const ALL: &[Regression] = regressions! {
         Bug("BRIEF_SHORTAGE_ENDS_SESSION");
     a_checkpoint_is_tried_although_its_worst_case_does_not_fit in master_full_backlog:
         Bug("BLOCKED_CHECKPOINT_IS_NEVER_TRIED");
+    a_follower_votes_after_its_log_has_filled_while_it_caught_up in full_follower_votes:
+        Bug("ENTRIES_ADMITTED_WITHOUT_ROOM");
     a_master_admits_its_new_key_although_the_root_is_rotated_first in lost_master_key:
         Bug("UNLISTED_MASTER_SIGNS_ITSELF");
     a_last_copy_whose_read_has_failed_is_a_source_of_repair in last_copy:

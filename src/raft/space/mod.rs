@@ -173,10 +173,11 @@ impl SpaceState {
 
     /// Largest size of one log entry, bytes. In the worst case each byte of an entry changes a row,
     /// each changed row copies a page of the table file, and the checkpoint with these pages must
-    /// fit on the disk.
+    /// fit on the disk. The entry should also fit into a recycled log segment, beside the log's margin.
     pub fn entry_bytes_max(&self, limits: &Limits) -> usize {
         let fits = usize::try_from(self.free.load(Ordering::Relaxed) / BLOCK_BYTES as u64);
-        fits.unwrap_or(usize::MAX).clamp(512, limits.entry_bytes_max)
+        let most = limits.entry_bytes_max.min(limits.wal_segment_bytes as usize / 4 * 3);
+        fits.unwrap_or(usize::MAX).clamp(512, most)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The disks of masters or chunkservers fill up, and get space again.
 
 mod follower_full;
+mod follower_votes;
 mod leader_full;
 mod master_full;
 mod mutants;
@@ -24,6 +25,7 @@ pub static SUBJECT: Subject = Subject {
         master_full::BACKLOG,
         leader_full::SCENARIO,
         follower_full::SCENARIO,
+        follower_votes::SCENARIO,
         servers_full_then_freed::SCENARIO,
         servers_full_then_freed::QUOTA,
         quota_neighbour::SCENARIO,

@@ -36,6 +36,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a full follower deletes its tables although only one other master has any";
     DISCARD_IS_TAKEN_FOR_DAMAGE in [follower_full 4]:
         "a follower that restarts after deleting its tables gives up its vote, or does not start";
+    ENTRIES_ADMITTED_WITHOUT_ROOM in [full_follower_votes 12]:
+        "a follower takes entries for which its log has no segment, and cannot vote while it waits for one";
     FULL_LEADER_KEEPS_LEADING in [leader_full 2]:
         "a leader with a full disk does not hand over to a master that has room";
     FULL_LEADER_REFUSES_AT_ONCE in [leader_full 6]:
