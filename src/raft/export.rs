@@ -33,6 +33,12 @@ pub enum ExportError {
     Tables(#[from] TableError),
     #[error("{0}; export from another master")]
     Malformed(String),
+    /// Invariant C6.
+    #[error(
+        "this master has deleted its outdated metadata because its disk was full; export from \
+         another master"
+    )]
+    Discarded,
     /// The directory has only the states before the entries from `first` to `last`.
     #[error(
         "this directory can only export the state before one of the log entries {first} to {last}: \
@@ -49,6 +55,9 @@ pub fn state_before(
     before: Option<LogIndex>,
 ) -> Result<Exported, ExportError> {
     let wal = Wal::open(disk.clone(), limits)?;
+    if Db::open_discarded(disk.clone(), TABLES, limits).is_some() {
+        return Err(ExportError::Discarded);
+    }
     let (db, checkpoint) = Db::open(disk.clone(), TABLES, limits)?;
     let position = checkpoint.as_ref().map(checkpoint_position).transpose();
     let (last, members) = position.map_err(ExportError::Malformed)?.unzip();

@@ -87,11 +87,13 @@ pub async fn open_tables(
 }
 
 /// The tables of a master that has discarded them (invariant C6), if its log goes on where their note
-/// ends. A master that begins an epoch has no other master to get a copy from.
+/// ends. A master that began its epoch can get a copy only of a state from that epoch.
 fn open_discarded(config: &RaftConfig, wal: &Wal) -> Option<Tables> {
     let (db, note) = Db::open_discarded(config.disk.clone(), TABLES, &config.limits)?;
     let in_log = index_of(wal.purged())..=index_of(wal.last());
-    let is_usable = in_log.contains(&last_applied(Some(&note))) && !config.began_epoch;
+    let epoch = Term(note.last_applied?.term).epoch();
+    let has_source = !config.began_epoch || epoch == config.epoch;
+    let is_usable = in_log.contains(&last_applied(Some(&note))) && has_source;
     guard!(DISCARD_IS_TAKEN_FOR_DAMAGE, is_usable)
         .then(|| (Namespace::new(db, config.limits.clone()), Some(note)))
 }

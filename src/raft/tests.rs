@@ -62,6 +62,24 @@ impl Place {
         Identity { cluster: Some(CLUSTER), role: Role::Master, node: self.node, incarnation: 1 }
     }
 
+    fn config(&self) -> RaftConfig {
+        RaftConfig {
+            node: NodeId(self.node),
+            cluster: CLUSTER,
+            incarnation: self.incarnation,
+            address: self.address.clone(),
+            peers: Vec::new(),
+            limits: self.limits.clone(),
+            disk: self.disk(),
+            bootstrap: false,
+            epoch: 0,
+            began_epoch: false,
+            restore: Vec::new(),
+            fatal: Arc::new(|line| panic!("{line}")),
+            observe: None,
+        }
+    }
+
     async fn start(&self, bootstrap: bool) -> Result<Running, StartError> {
         self.start_on(self.disk(), bootstrap).await
     }
@@ -74,21 +92,7 @@ impl Place {
             Server::start(listen, self.identity(), self.limits.clone(), handler.clone()).await;
         let server = server.expect("listens");
         let address = server.local_addr().to_string();
-        let config = RaftConfig {
-            node: NodeId(self.node),
-            cluster: CLUSTER,
-            incarnation: self.incarnation,
-            address: address.clone(),
-            peers: Vec::new(),
-            limits: self.limits.clone(),
-            disk,
-            bootstrap,
-            epoch: 0,
-            began_epoch: false,
-            restore: Vec::new(),
-            fatal: Arc::new(|line| panic!("{line}")),
-            observe: None,
-        };
+        let config = RaftConfig { address: address.clone(), disk, bootstrap, ..self.config() };
         let node = match RaftNode::start(config, pool.clone()).await {
             Ok(node) => node,
             Err(error) => {
@@ -206,6 +210,30 @@ async fn a_single_master_keeps_its_state_and_does_not_start_without_its_log() {
     assert!(refused.to_string().contains("before the checkpoint"), "{refused}");
     remove(&place.dir).expect("removed");
     let refused = place.start(true).await.err().expect("an empty directory is refused");
+    assert!(matches!(refused, StartError::Lost(_)), "{refused}");
+    remove(&place.dir).expect("removed");
+}
+
+#[tokio::test]
+async fn a_master_that_began_an_epoch_starts_without_the_tables_that_it_discarded_in_it() {
+    let place = place("discarded", 1, Limits::tiny());
+    let last = pb::RaftLogId { term: (1 << mooseng_core::ids::EPOCH_SHIFT) + 5, node: 1, index: 9 };
+    prepare_after(&place.disk(), &place.limits, last).expect("a log");
+    let (mut db, _) = mooseng_tables::Db::open(place.disk(), TABLES, &place.limits).expect("opens");
+    let note = pb::CheckpointMeta { last_applied: Some(last), ..Default::default() };
+    db.begin_discard().expect("has a file").remove_file(&note).expect("discarded");
+
+    let pool = Pool::new(place.identity(), place.limits.clone());
+    let mut wal = Wal::open(place.disk(), &place.limits).expect("opens");
+    let config = RaftConfig { epoch: 1, began_epoch: true, ..place.config() };
+    let opened = start::open_tables(&config, &pool, &mut wal).await.expect("opens");
+    assert!(opened.machine.db().is_discarded());
+    let exported = state_before(&place.disk(), &place.limits, None);
+    assert!(matches!(exported, Err(ExportError::Discarded)));
+
+    // It would be alone in a later epoch, without a source for a copy.
+    let config = RaftConfig { epoch: 2, ..config };
+    let refused = start::open_tables(&config, &pool, &mut wal).await.err().expect("refused");
     assert!(matches!(refused, StartError::Lost(_)), "{refused}");
     remove(&place.dir).expect("removed");
 }

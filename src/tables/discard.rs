@@ -13,6 +13,9 @@ use prost::Message;
 use std::io;
 use std::sync::Arc;
 
+/// A note names the masters with their addresses, so this is enough for dozens of them.
+const NOTE_BYTES_MAX: usize = 4 * BLOCK_BYTES;
+
 /// The removal of the table file. Created by [`Db::begin_discard`].
 #[must_use = "remove the file"]
 pub struct Discard {
@@ -23,7 +26,7 @@ pub struct Discard {
 
 impl Db {
     /// The discarded tables of the file `path`, and their note. `None` if the file exists, or if there
-    /// is no intact note.
+    /// is no intact note. If a crash came before the note was written, this puts the table file back.
     pub fn open_discarded(
         disk: Arc<dyn Disk>,
         path: &str,
@@ -31,7 +34,13 @@ impl Db {
     ) -> Option<(Db, pb::CheckpointMeta)> {
         let mut db = Db::without_rows(disk, path, limits);
         let files = db.files.as_ref().filter(|files| files.exists().is_ok_and(|exists| !exists))?;
-        let note = files.read_note()?;
+        // After an error the tables count as missing, or the note takes more space than it needs.
+        let Some(note) = files.read_note() else {
+            let _ = files.undo_rename();
+            return None;
+        };
+        let _ = files.write_note(&note);
+        let _ = files.truncate_note();
 
         drop(db.forget_rows());
         Some((db, note))
@@ -60,9 +69,18 @@ impl Discard {
         *epoch += 1;
         self.garbage._store.iter().for_each(|store| store.retire());
 
-        files.shrink_to_note().map_err(|error| files.io_error(error))?;
+        files.rename_to_note().map_err(|error| files.io_error(error))?;
+        // Otherwise a power loss could leave a table file with a note in it.
         files.sync_names()?;
-        files.write_note(note).map_err(|error| files.io_error(error))?;
+
+        // The rows go only after the note is durable, unless the disk needs their space to overwrite.
+        if let Err(error) = files.write_note(note)
+            && !seam::is_full(&error)
+        {
+            return Err(files.io_error(error));
+        }
+        let replaced = files.truncate_note().and_then(|()| files.write_note(note));
+        replaced.map_err(|error| files.io_error(error))?;
         files.sync_names()
     }
 }
@@ -72,42 +90,59 @@ impl Files {
         self.temporary("discarded")
     }
 
-    /// Makes the first block of the table file the note's file, or else removes the table file.
-    fn shrink_to_note(&self) -> io::Result<()> {
+    /// Makes the table file the note's file, or else removes it.
+    fn rename_to_note(&self) -> io::Result<()> {
         if !self.disk.exists(&self.path)? {
             return Ok(());
         }
 
-        let note = self.note_path();
-        let shrink = || {
-            let file = self.disk.open(&self.path, OpenMode::Write)?;
-            self.disk.rename(&self.path, &note)?;
-            // Otherwise a power loss could leave a truncated table file.
-            self.disk.sync_dir(self.directory())?;
-            file.set_len(BLOCK_BYTES as u64)
-        };
-        match shrink() {
-            Err(error) if seam::is_full(&error) || seam::is_out_of_files(&error) => {
-                self.disk.remove_if_present(&self.path)?;
-                self.disk.remove_if_present(&note)
-            }
-            shrunk => shrunk,
+        match self.disk.rename(&self.path, &self.note_path()) {
+            Err(error) if seam::is_full(&error) => self.disk.remove_if_present(&self.path),
+            renamed => renamed,
         }
     }
 
-    fn write_note(&self, note: &pb::CheckpointMeta) -> io::Result<()> {
-        let mut record = Vec::new();
-        codec::encode_record(kind::DISCARD_NOTE, &note.encode_to_vec(), &mut record);
+    /// Reverts [`Files::rename_to_note`], unless the file has been truncated.
+    fn undo_rename(&self) -> io::Result<()> {
+        let note = self.note_path();
+        if self.disk.open(&note, OpenMode::Read)?.len()? <= NOTE_BYTES_MAX as u64 {
+            return Ok(());
+        }
 
+        self.disk.rename(&note, &self.path)?;
+        self.disk.sync_dir(self.directory())
+    }
+
+    /// Frees the space of the rows behind the note, if need be by removing the file.
+    fn truncate_note(&self) -> io::Result<()> {
+        let note = self.note_path();
+        let truncate = || {
+            let file = self.disk.open(&note, OpenMode::Create)?;
+            if file.len()? > NOTE_BYTES_MAX as u64 {
+                file.set_len(NOTE_BYTES_MAX as u64)
+            } else {
+                Ok(())
+            }
+        };
+        match truncate() {
+            Err(error) if seam::is_full(&error) => self.disk.remove_if_present(&note),
+            truncated => truncated,
+        }
+    }
+
+    /// Makes this note durable. An equal one is not written again.
+    fn write_note(&self, note: &pb::CheckpointMeta) -> io::Result<()> {
         let file = self.disk.open(&self.note_path(), OpenMode::Create)?;
-        file.write_at(0, &record)?;
+        if self.read_note().as_ref() != Some(note) {
+            let mut record = Vec::new();
+            codec::encode_record(kind::DISCARD_NOTE, &note.encode_to_vec(), &mut record);
+            file.write_at(0, &record)?;
+        }
         file.sync_data()
     }
 
     fn read_note(&self) -> Option<pb::CheckpointMeta> {
-        const BYTES_MAX: usize = 64 << 10;
-
-        let mut bytes = vec![0; BYTES_MAX];
+        let mut bytes = vec![0; NOTE_BYTES_MAX];
         let file = self.disk.open(&self.note_path(), OpenMode::Read).ok()?;
         let len = file.read_at(0, &mut bytes).ok()?;
         let (body, _) = codec::decode_record(kind::DISCARD_NOTE, &bytes[..len]).ok()?;

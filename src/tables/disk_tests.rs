@@ -6,9 +6,10 @@ use bytes::Bytes;
 use mooseng_core::ids::InodeId;
 use mooseng_core::limits::Limits;
 use mooseng_core::pb;
-use mooseng_core::seam::Disk;
+use mooseng_core::seam::mem_disk::{Keep, MemDisk};
 use mooseng_core::seam::real::RealDisk;
 use mooseng_core::seam::testing::Dice;
+use mooseng_core::seam::{Disk, OpenMode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -420,6 +421,39 @@ fn the_tables_are_empty_after_their_file_was_discarded() {
     Db::discard(&*disk, "tables.redb").unwrap();
     let (db, found) = Db::open(disk, "tables.redb", &Limits::tiny()).unwrap();
     assert_eq!((found, db.hash(), db.file_bytes()), (None, 0, 0));
+}
+
+#[test]
+fn a_crash_during_a_discard_leaves_the_rows_or_the_note() {
+    let (_scratch, real, model) = filled("discard-crash", 100);
+    let file = real.open("tables.redb", OpenMode::Read).unwrap();
+    let mut bytes = vec![0; file.len().unwrap() as usize];
+    file.read_exact_at(0, &mut bytes).unwrap();
+
+    for changes in 0.. {
+        let disk = MemDisk::with_write_cache();
+        disk.put("tables.redb", bytes.clone());
+        let (mut db, _) = Db::open(Arc::new(disk.clone()), "tables.redb", &Limits::tiny()).unwrap();
+        disk.fail_after(changes);
+        let is_done = db.begin_discard().unwrap().remove_file(&meta(9)).is_ok();
+
+        for keep in [Keep::Nothing, Keep::Everything] {
+            let after = Arc::new(disk.after_power_loss(keep));
+            if let Some((_, note)) =
+                Db::open_discarded(after.clone(), "tables.redb", &Limits::tiny())
+            {
+                assert_eq!(note, meta(9));
+                assert!(after.files().iter().all(|(_, left)| left.len() < bytes.len() / 2));
+            } else {
+                assert!(!is_done, "the note is missing");
+                let (db, _) = Db::open(after, "tables.redb", &Limits::tiny()).unwrap();
+                compare_all(&db.view(), &model);
+            }
+        }
+        if is_done {
+            return;
+        }
+    }
 }
 
 fn scrub_rows(db: &mut Db) -> Result<(), TableError> {
