@@ -7,7 +7,9 @@ use mooseng_core::ids::NodeId;
 use mooseng_core::limits::{Limits, VERSION};
 use mooseng_core::pb;
 use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_namespace::tables::Counters;
 use mooseng_raft::Member;
+use mooseng_tables::Read;
 use mooseng_wire::{Pool, Role, calls};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,6 +50,15 @@ pub(crate) fn describe(shared: &Shared, caller: Role) -> pb::LeaderReply {
         disk_full: shared.raft.own_space_is_low(),
         ..shared.raft.leader_reply()
     }
+}
+
+/// Whether this master has been given its id, but its copy of the metadata does not show that yet.
+pub(crate) fn is_joining(shared: &Shared) -> bool {
+    let me = shared.raft.node();
+    let is_unknown =
+        |counters: Option<pb::CountersRow>| counters.unwrap_or_default().next_node <= me.get();
+    shared.raft.members().iter().all(|member| member.node != me)
+        && shared.raft.view().get::<Counters>(&0).is_ok_and(is_unknown)
 }
 
 /// Whether this master was a member of its group, and is none any more. It may not have got the

@@ -16,6 +16,7 @@ pub(super) mod status;
 use super::access;
 use super::failure::Failure;
 use crate::Shared;
+use crate::node::survey;
 use mooseng_core::guard;
 use mooseng_core::ids::{NodeId, ServerId, Term};
 use mooseng_core::pb::{self, EventKind, EventRow, Problem, Severity, clip};
@@ -199,6 +200,10 @@ async fn leads_again(shared: &Shared) {
 
 impl Watcher {
     async fn check(&mut self, shared: &Shared, paused_since: Option<Mono>) -> Result<(), Failure> {
+        if survey::is_joining(shared) {
+            return Ok(());
+        }
+
         let monitor = &shared.monitor;
         let patience = shared.limits.server_suspect;
         // The followers do not report the pause of a leader that has kept its term.

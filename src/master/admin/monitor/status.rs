@@ -94,8 +94,13 @@ pub(in crate::admin) async fn verdict(shared: &Shared) -> Result<pb::StatusReply
 /// What this master knows by itself. It is the answer if the leader does not answer, for the reason
 /// `why`.
 pub(in crate::admin) async fn own(shared: &Shared, why: &str) -> Result<pb::StatusReply, Failure> {
-    // Such a master hears no leader however healthy the cluster is, and must not recommend
+    // These masters may hear no leader however healthy the cluster is, and must not recommend
     // `--alone`.
+    if survey::is_joining(shared) {
+        let node = shared.raft.node();
+        let text = format!("master {node} has not received the cluster's metadata yet");
+        return Err(Failure::new(tonic::Code::Unavailable, text));
+    }
     if survey::is_removed(shared).await {
         let text = format!("master {} was removed from the cluster: stop it", shared.raft.node());
         return Err(Failure::new(tonic::Code::Unavailable, text));
