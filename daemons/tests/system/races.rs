@@ -205,7 +205,7 @@ fn a_local_directory_gives_only_errors_of_the_table() {
 
 /// `MOOSENG_RACES_SECONDS=600` makes each of the two runs that long.
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn programs_hear_only_errors_that_ext4_gives() {
     let _turn = turn();
     need_fuse();

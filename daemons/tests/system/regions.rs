@@ -21,7 +21,7 @@ fn refuser(cluster: &Cluster) -> impl Fn(&str, &str) + use<> {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn classes_name_regions_and_a_lost_one_names_its_files() {
     let _turn = turn();
     let mut cluster = Cluster::start("regions", Options { env: label("eu"), ..Options::new(1, 4) });
@@ -92,7 +92,7 @@ fn two_regions(name: &str, masters: usize) -> Cluster {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn copies_follow_at_the_limit_and_outlive_their_home() {
     let _turn = turn();
     let mut cluster = two_regions("copies", 1);
@@ -147,7 +147,7 @@ fn an_observer_follows_without_a_vote() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn a_survivor_goes_on_alone_and_the_others_join_it_anew() {
     let _turn = turn();
     let mut cluster = two_regions("alone", 3);

@@ -221,7 +221,7 @@ fn the_service_speaks_https_and_reloads_its_certificate() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn a_browser_shows_a_healthy_and_a_degraded_cluster() {
     let _turn = turn();
     need_fuse();

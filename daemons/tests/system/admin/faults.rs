@@ -87,7 +87,7 @@ fn restart_with(cluster: &mut Cluster, index: usize, variables: &[(&str, &str)])
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn absent_masters_and_servers_are_named() {
     let _turn = turn();
     need_fuse();
@@ -189,7 +189,7 @@ fn racks_regions_and_clocks_are_named() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn slow_full_and_failed_disks_are_named() {
     // Beside other clusters the server that is not stopped may be as slow.
     let _turn = alone();

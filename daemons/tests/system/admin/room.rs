@@ -99,7 +99,7 @@ fn history_stays_while_another_program_fills_the_leaders_disk() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn a_trash_that_has_filled_the_leaders_disk_gives_way() {
     let _turn = turn();
     need_fuse();

@@ -74,7 +74,7 @@ fn numbers(status: &Value) -> Vec<u64> {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn each_master_repairs_corruption_in_memory_and_on_disk_under_a_writer() {
     need_fuse();
     let _turn = turn();
@@ -153,7 +153,7 @@ fn each_master_repairs_corruption_in_memory_and_on_disk_under_a_writer() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn a_corrupt_master_restarts_if_its_only_peer_is_behind() {
     let _turn = turn();
     let options = Options::new(3, 0).limit("scrub_period_ms", SCRUB_PERIOD_MS);

@@ -173,7 +173,7 @@ fn assert_file_and_remedy(case: &Case, dir: &Path, line: &str) {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn a_damaged_single_master_is_refused_or_has_all_data() {
     let _turn = turn();
     let mut cluster = Cluster::start("damage", options(1).limit("log_entries_kept", 4));
@@ -255,7 +255,7 @@ fn missing_tables_are_rebuilt_from_a_complete_log() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn a_damaged_master_of_three_rejoins_while_the_others_go_on() {
     let _turn = turn();
     let mut cluster = Cluster::start("replaced", options(3).limit("log_entries_kept", 4));

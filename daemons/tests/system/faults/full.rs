@@ -157,7 +157,7 @@ fn fill_with_large_files(dir: &Path, writer: usize) -> (Vec<PathBuf>, Duration) 
 /// Small disks with production limits and three writers at once, for copies and for erasure-coded
 /// files.
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn small_chunkservers_run_full_again_and_again() {
     let _turn = turn();
     need_fuse();
@@ -344,7 +344,7 @@ fn chunkservers_at_their_disk_quota_return_enospc_and_recover() {
 
 /// Only punched holes free the space of the removed files, and btrfs needs space for a punch.
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn chunkservers_keep_the_trash_until_their_quota_lets_them_free_it() {
     let _turn = turn();
     need_fuse();
@@ -389,7 +389,7 @@ fn chunkservers_keep_the_trash_until_their_quota_lets_them_free_it() {
 
 /// The first master's checkpoints use up its quota, and no snapshot fits beside its old tables.
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn a_follower_that_has_filled_its_quota_starts_and_catches_up() {
     let _turn = turn();
     need_fuse();
@@ -459,7 +459,7 @@ fn a_master_outlasts_a_quota_that_is_below_its_usage() {
 
 /// With the default limits, the log and the reserve take most of this disk.
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn a_small_master_recovers_when_most_files_are_removed() {
     let _turn = turn();
     need_fuse();

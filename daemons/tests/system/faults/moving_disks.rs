@@ -39,7 +39,7 @@ fn id_for(flag: &str, line: &str) -> String {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn the_disks_of_a_dead_server_join_other_servers_with_the_only_copies() {
     let _turn = turn();
     let options = Options::new(1, 0).limit("chunk_bytes", 64 << 10).limit("server_dead_ms", 1500);

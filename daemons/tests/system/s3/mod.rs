@@ -115,19 +115,19 @@ fn two_gateways_and_a_mount_show_the_same_files() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn gateways_serve_applications() {
     check("applications", &ONE_VOLUME, " --lifecycle-day 3s");
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn gateways_outlast_passing_faults() {
     check("faults", &ONE_VOLUME, "");
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn rights_are_those_of_a_plain_model() {
     check("rights", &ONE_VOLUME, "");
 }
@@ -138,7 +138,7 @@ fn only_owners_publish_and_no_update_is_lost() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn copies_and_restores_never_publish_silently() {
     check("restores", &TWO_TENANTS, "");
 }
@@ -149,19 +149,19 @@ fn a_public_url_keeps_its_tenant() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn lifecycle_rules_delete_only_what_they_cover() {
     check("expiry", &TWO_TENANTS, " --lifecycle-day 3s");
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn rate_limits_cause_no_outage() {
     check("limits", &TWO_TENANTS, "");
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn concurrent_requests_and_restores_expose_and_delete_nothing() {
     check("exposure", &TWO_TENANTS, " --lifecycle-day 2s");
 }

@@ -49,7 +49,7 @@ fn long_paths_and_deep_trees_are_managed_with_few_descriptors() {
 
 /// In the trash each name is longer, so there this path is too long for Linux.
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: `.ci/run slow` runs it"]
 fn a_tree_of_140_levels_is_managed() {
     is_managed(&Desk::new("undo-levels"), "mkdir -p $(printf 'd/%.0s' {1..140})", "true");
 }
