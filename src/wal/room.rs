@@ -27,8 +27,9 @@ impl Wal {
     /// so that it needs no disk space for them and still has room for votes and purges.
     pub fn accepts(&self, payload_bytes: impl IntoIterator<Item = usize>) -> usize {
         // The entries may all go into the next segment, so the rest of the active one does not add to it.
-        let next = self.segments.next_len().map_or(0, |len| len - HEAD_BYTES);
-        let room = self.bytes_left().max(next).saturating_sub(self.margin());
+        let next = self.segments.next_len().map_or(0, |len| len - HEAD_BYTES - self.margin(len));
+        let active = self.bytes_left().saturating_sub(self.margin(self.segments.active().len));
+        let room = active.max(next);
 
         let totals = payload_bytes.into_iter().scan(0, |total, bytes| {
             *total += padded_bytes(bytes);
@@ -39,11 +40,13 @@ impl Wal {
 
     /// Makes the next spare segment long enough that the log [accepts](Wal::accepts) this entry.
     pub fn expect_entry(&mut self, payload_bytes: usize) {
-        self.segments.want_spare_of(HEAD_BYTES + padded_bytes(payload_bytes) + self.margin());
+        let margin = self.margin(self.segments.usual_len());
+        self.segments.want_spare_of(HEAD_BYTES + padded_bytes(payload_bytes) + margin);
     }
 
-    fn margin(&self) -> u64 {
-        self.segments.usual_len() / MARGIN_PART
+    /// The margin of a segment of this length.
+    fn margin(&self, len: u64) -> u64 {
+        len.min(self.segments.usual_len()) / MARGIN_PART
     }
 
     fn bytes_left(&self) -> u64 {

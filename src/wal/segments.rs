@@ -17,6 +17,9 @@ use std::sync::Arc;
 const FREE_MAX: usize = 2;
 /// If a spare segment could not be prepared, this many later requests for one are ignored.
 const SPARE_SKIPPED: u32 = 16;
+/// A segment that is shorter than configured still serves if it has this length, which is the least
+/// that can be configured. It may date from another setting, or be all that a full disk had room for.
+const USABLE_BYTES_MIN: u64 = 64 << 10;
 /// The zeros that one write puts into a new segment.
 static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
 
@@ -51,11 +54,7 @@ impl SpareJob {
     /// Creates the file, fills it with zeros, and makes content and name durable. After an error it
     /// removes the file.
     pub fn run(self) -> Result<Spare, WalError> {
-        let made = prepare(&*self.disk, self.slot, self.len);
-        if made.is_err() {
-            let _ = self.disk.remove(&slot_path(self.slot));
-        }
-        made.map(Spare)
+        prepare_or_remove(&*self.disk, self.slot, self.len).map(Spare)
     }
 }
 
@@ -198,23 +197,39 @@ impl Segments {
 
     /// Makes another segment the active one, with room for at least `bytes` bytes.
     pub fn begin(&mut self, bytes: u64) -> Result<(), WalError> {
-        let len = self.segment_bytes.max(bytes.next_multiple_of(super::SECTOR_BYTES as u64));
+        let least = self.usable_bytes().max(bytes.next_multiple_of(super::SECTOR_BYTES as u64));
         let segment = match self.free.pop() {
-            Some(segment) if segment.len >= len => {
+            Some(segment) if segment.len >= least => {
                 mark!("wal: segment recycled");
                 segment
             }
-            // Too short, for an unusually large record or after a change of the settings.
-            Some(segment) => prepare(&*self.disk, segment.slot, len)?,
+            Some(too_short) => self.prepare_now(too_short.slot, least)?,
             None => {
                 let slot = self.new_slot();
-                prepare(&*self.disk, slot, len)?
+                self.prepare_now(slot, least)?
             }
         };
         self.spare_bytes = self.segment_bytes;
         self.generation_seen += 1;
         self.live.insert(self.generation_seen, Segment { last_index: 0, ..segment });
         Ok(())
+    }
+
+    /// Prepares a segment that is needed at once. On a full disk it has only `least` bytes, so that a
+    /// master can still start.
+    fn prepare_now(&self, slot: u64, least: u64) -> Result<Segment, WalError> {
+        match prepare_or_remove(&*self.disk, slot, self.segment_bytes.max(least)) {
+            Err(WalError::Io { shortage: Some(Shortage::Space), .. })
+                if least < self.segment_bytes =>
+            {
+                prepare_or_remove(&*self.disk, slot, least)
+            }
+            prepared => prepared,
+        }
+    }
+
+    fn usable_bytes(&self) -> u64 {
+        self.segment_bytes.min(USABLE_BYTES_MIN)
     }
 
     fn new_slot(&mut self) -> u64 {
@@ -256,8 +271,9 @@ impl Segments {
         }
         self.preparing = true;
 
-        // A process that was killed while it prepared a segment leaves a short one.
-        let short = self.free.pop_if(|segment| segment.len < self.segment_bytes);
+        // A process that was killed while it prepared a segment may leave a useless one.
+        let usable_bytes = self.usable_bytes();
+        let short = self.free.pop_if(|segment| segment.len < usable_bytes);
         let slot = short.map_or_else(|| self.new_slot(), |segment| segment.slot);
         Some(SpareJob { disk: self.disk.clone(), slot, len: self.spare_bytes })
     }
@@ -296,7 +312,7 @@ impl Segments {
     /// The length of the segment that follows the active one; `None` if that would take disk space.
     pub fn next_len(&self) -> Option<u64> {
         let unused = self.free.iter().chain(self.retired.iter().map(|(_, segment)| segment));
-        unused.map(|segment| segment.len).max().filter(|len| *len >= self.segment_bytes)
+        unused.map(|segment| segment.len).max().filter(|len| *len >= self.usable_bytes())
     }
 
     /// The configured length of a segment.
@@ -314,10 +330,16 @@ fn open(disk: &dyn Disk, slot: u64, last_index: u64) -> Result<Segment, WalError
     let path = slot_path(slot);
     let open = || {
         let file = disk.open(&path, OpenMode::Write)?;
+        // A partly prepared file may end inside a sector.
         let len = file.len()?;
-        Ok(Segment { slot, file, len, last_index })
+        Ok(Segment { slot, file, len: len - len % super::SECTOR_BYTES as u64, last_index })
     };
     open().map_err(|e| WalError::io(disk, &path, "open", &e))
+}
+
+/// [`prepare`], but a failed attempt takes no disk space.
+fn prepare_or_remove(disk: &dyn Disk, slot: u64, len: u64) -> Result<Segment, WalError> {
+    prepare(disk, slot, len).inspect_err(|_| _ = disk.remove(&slot_path(slot)))
 }
 
 /// Creates a segment file, or prepares an existing one anew. All of it is written once, so that

@@ -525,6 +525,26 @@ fn a_partly_prepared_segment_does_not_count_as_free() {
 }
 
 #[test]
+fn shorter_segments_stay_in_use_on_a_full_disk_after_the_setting_was_raised() {
+    let _alone = alone();
+    let disk = MemDisk::with_write_cache();
+    let open_with = |wal_segment_bytes| {
+        Wal::open(Arc::new(disk.clone()), &Limits { wal_segment_bytes, ..limits() }).expect("opens")
+    };
+    add_spare(&mut open_with(64 << 10));
+    disk.set_full(true);
+
+    let mut wal = open_with(1 << 20);
+    add_spare(&mut wal);
+    assert!(wal.space_is_low());
+    for index in 1..=2 {
+        assert_eq!(wal.accepts([40_000]), 1);
+        wal.append(&[entry(1, index, 40_000)]).expect("there is room");
+    }
+    assert_eq!(wal.accepts([40_000]), 0);
+}
+
+#[test]
 fn a_failure_to_prepare_a_segment_does_not_count_as_a_full_disk() {
     let _alone = alone();
     let disk = MemDisk::with_write_cache();

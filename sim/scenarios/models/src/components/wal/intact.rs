@@ -3,6 +3,7 @@
 
 use super::{Model, ModelledLog, Report, Step, limits, lose, may_survive, new_disk, program};
 use mooseng_core::ids::LogIndex;
+use mooseng_core::limits::Limits;
 use mooseng_core::seam::OpenMode;
 use mooseng_sim_world::disk::{Outcome, SimDisk};
 use mooseng_sim_world::plan::{self, FaultClass};
@@ -171,9 +172,21 @@ pub fn keep_files(seed: u64) -> Result<(), String> {
     require(log.step(&Step::Vote).is_err(), "a vote fails with its file")
 }
 
+/// A start that needs a new segment takes a short one if the disk has no room for a whole one.
+fn start_with_little_room(seed: u64) -> Result<(), String> {
+    let disk = new_disk(seed);
+    disk.leave_free(200 << 10, "");
+    let limits = Limits { wal_segment_bytes: 1 << 20, ..limits() };
+
+    let wal = Wal::open(disk.handle(1), &limits).map_err(|error| error.to_string())?;
+    require(wal.accepts([40_000; 2]) == 1, "the log has a segment of 64 KiB")
+}
+
 /// The log says that room is missing until it has a segment to go on in. After another error it
 /// waits before it tries again.
 pub fn fill_disk(seed: u64) -> Result<(), String> {
+    start_with_little_room(seed)?;
+
     let disk = new_disk(seed);
     let mut log = ModelledLog::open(&disk, 1, &[Model::default()])?;
     for relief in [&[Step::Spare][..], &[Step::Purge(0), Step::Sync]] {
