@@ -139,7 +139,9 @@ impl Peers {
             let is_unanswered = answer.as_ref().is_err_and(CallError::outcome_unknown);
             self.reach.note_entries(target.0, is_unanswered);
         }
-        match (self.contact.note_failure(target.0, answer.is_err()), &answer) {
+        // A full follower refuses entries, but accepts the heartbeats between them.
+        let is_telling = answer.is_err() || !request.heads.is_empty();
+        match (is_telling && self.contact.note_failure(target.0, answer.is_err()), &answer) {
             (true, Err(error)) => tracing::warn!(
                 %target,
                 %error,
