@@ -68,6 +68,8 @@ impl Schedule {
         let is_low = core.space.is_low();
         if is_low {
             wal.remove_extra_segments();
+        } else if !core.space.is_tight() {
+            wal.remove_short_segments();
         }
 
         // A new segment could take the last blocks that a checkpoint needs, and then nothing would

@@ -537,6 +537,12 @@ impl Wal {
         self.segments.keep_free(1);
     }
 
+    /// Removes the free segments that are shorter than configured, so that whole ones replace them.
+    /// Call this only if the disk has room for those.
+    pub fn remove_short_segments(&mut self) {
+        self.segments.remove_short();
+    }
+
     /// Whether the disk had no room for the next segment, or for the last write. The leader should
     /// then propose only commands that free space.
     pub fn space_is_low(&self) -> bool {

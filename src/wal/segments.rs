@@ -71,8 +71,8 @@ pub struct Segments {
     next_slot: u64,
     /// The highest generation so far.
     generation_seen: u64,
-    /// The length of the next spare: `segment_bytes`, or more while a long entry waits for it.
-    spare_bytes: u64,
+    /// The least length of a segment for the entry that waits for one; 0 if none waits.
+    wanted_bytes: u64,
     /// Whether a [`SpareJob`] is under way.
     preparing: bool,
     shortage: Option<Shortage>,
@@ -116,7 +116,7 @@ impl Segments {
                 seen => seen,
             },
             segment_bytes,
-            spare_bytes: segment_bytes,
+            wanted_bytes: 0,
             disk,
             live,
             free,
@@ -177,7 +177,7 @@ impl Segments {
         for (_, segment) in freed {
             self.add_free(segment);
             self.keep_free(FREE_MAX);
-            self.spare_bytes = self.segment_bytes;
+            self.wanted_bytes = 0;
             self.shortage = None;
         }
     }
@@ -189,7 +189,16 @@ impl Segments {
 
     /// Removes all but the `most` longest free segments.
     pub fn keep_free(&mut self, most: usize) {
-        for segment in self.free.drain(..self.free.len().saturating_sub(most)) {
+        self.remove_shortest(self.free.len().saturating_sub(most));
+    }
+
+    /// Removes the free segments that are shorter than configured.
+    pub fn remove_short(&mut self) {
+        self.remove_shortest(self.free.partition_point(|segment| segment.len < self.segment_bytes));
+    }
+
+    fn remove_shortest(&mut self, count: usize) {
+        for segment in self.free.drain(..count) {
             // If this fails, the file only wastes space until the next start finds it.
             let _ = self.disk.remove(&segment.path());
         }
@@ -209,7 +218,7 @@ impl Segments {
                 self.prepare_now(slot, least)?
             }
         };
-        self.spare_bytes = self.segment_bytes;
+        self.wanted_bytes = 0;
         self.generation_seen += 1;
         self.live.insert(self.generation_seen, Segment { last_index: 0, ..segment });
         Ok(())
@@ -256,7 +265,8 @@ impl Segments {
 
     /// Makes the next spare at least so long.
     pub fn want_spare_of(&mut self, bytes: u64) {
-        self.spare_bytes = self.spare_bytes.max(bytes.next_multiple_of(super::SECTOR_BYTES as u64));
+        self.wanted_bytes =
+            self.wanted_bytes.max(bytes.next_multiple_of(super::SECTOR_BYTES as u64));
     }
 
     /// The job of preparing a spare segment. `None` if a segment is free, about to become free, or
@@ -275,7 +285,8 @@ impl Segments {
         let usable_bytes = self.usable_bytes();
         let short = self.free.pop_if(|segment| segment.len < usable_bytes);
         let slot = short.map_or_else(|| self.new_slot(), |segment| segment.slot);
-        Some(SpareJob { disk: self.disk.clone(), slot, len: self.spare_bytes })
+        let len = self.segment_bytes.max(self.wanted_bytes);
+        Some(SpareJob { disk: self.disk.clone(), slot, len })
     }
 
     /// Takes the result of the job. A failure is not an error of the log, which may never need this
@@ -306,7 +317,7 @@ impl Segments {
 
     /// Whether a segment of the wanted length is ready for use, or will be after the next sync.
     pub fn has_free(&self) -> bool {
-        self.next_len().is_some_and(|len| len >= self.spare_bytes)
+        self.next_len().is_some_and(|len| len >= self.wanted_bytes)
     }
 
     /// The length of the segment that follows the active one; `None` if that would take disk space.

@@ -535,13 +535,19 @@ fn shorter_segments_stay_in_use_on_a_full_disk_after_the_setting_was_raised() {
     disk.set_full(true);
 
     let mut wal = open_with(1 << 20);
-    add_spare(&mut wal);
-    assert!(wal.space_is_low());
+    assert!(wal.spare_wanted().is_none() && !wal.space_is_low());
     for index in 1..=2 {
         assert_eq!(wal.accepts([40_000]), 1);
         wal.append(&[entry(1, index, 40_000)]).expect("there is room");
     }
     assert_eq!(wal.accepts([40_000]), 0);
+
+    disk.set_full(false);
+    wal.purge(id(1, 2)).expect("purged");
+    wal.sync().expect("synced");
+    wal.remove_short_segments();
+    add_spare(&mut wal);
+    assert_eq!(wal.accepts([500_000]), 1);
 }
 
 #[test]
