@@ -164,7 +164,8 @@ fn a_survivor_goes_on_alone_and_the_others_join_it_anew() {
     let refusal = |cluster: &Cluster, flag: &str| {
         refused("mooseng-master", cluster.master_command(0).arg(flag), 1)
     };
-    assert!(refusal(&cluster, "--alone=us").contains("3 of the 3 voters are reachable"));
+    let said = refusal(&cluster, "--alone=us");
+    assert!(said.contains("3 of the 3 voters are reachable"), "{said}");
     cluster.masters[1..].fill_with(|| None);
     for flag in ["--alone", "--alone=ap"] {
         assert!(refusal(&cluster, flag).contains("specify the lost regions: --alone=us"));

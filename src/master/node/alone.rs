@@ -17,6 +17,7 @@ use mooseng_tables::{Read, TableError};
 use mooseng_wire::{Pool, Refusal, RefusalCode};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Why a master does not go on alone: one line that names the remedy. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -125,13 +126,12 @@ async fn vet(
     pool: &Arc<Pool>,
     named: &[String],
 ) -> Result<u64, AloneError> {
-    // openraft shows the members only when its core has run.
-    tokio::time::sleep(config.limits.heartbeat).await;
-    let members = raft.members();
-    let deadline = config.limits.connect_deadline * 2;
-    if mooseng_namespace::cluster(&raft.view())?.is_none() {
+    let members = await_members(raft, config.limits.heartbeat).await;
+    if members.is_empty() || mooseng_namespace::cluster(&raft.view())?.is_none() {
         return Err(AloneError::Empty);
     }
+
+    let deadline = config.limits.connect_deadline * 2;
     let mut answering = BTreeSet::from([raft.node()]);
     // The second attempt is for a master that was just starting, or a lost packet.
     for _ in 0..2 {
@@ -167,6 +167,20 @@ async fn vet(
         return Err(AloneError::Unconfirmed { lost, last, ahead });
     }
     Ok(members.iter().take_while(|member| member.node < raft.node()).count() as u64)
+}
+
+/// The members of the group; none if this master has no state. openraft shows them only when its core has
+/// run, which a slow disk delays.
+async fn await_members(raft: &RaftNode, pause: Duration) -> Vec<Member> {
+    const ATTEMPTS: u32 = 200;
+
+    for _ in 0..ATTEMPTS {
+        tokio::time::sleep(pause).await;
+        if !raft.members().is_empty() || raft.applied().get() == 0 {
+            break;
+        }
+    }
+    raft.members()
 }
 
 /// The region of a master, or its number if it has none.
