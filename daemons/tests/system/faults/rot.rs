@@ -185,9 +185,24 @@ fn assert_rebuilt(cluster: &Cluster, mount: &Mount, first: usize, rows: &[Row], 
         for replica in now["replicas"].as_array().unwrap() {
             let path = replica_file(cluster, &now, replica);
             let bytes = std::fs::read(&path).unwrap_or_else(|e| panic!("{what}: {e}"));
-            assert!(bytes[DATA..][..FILE_BYTES] == want, "{what}: {} is wrong", path.display());
+            let have = &bytes[DATA..][..FILE_BYTES];
+            assert!(
+                have == want,
+                "{what}: {} is wrong: {}; a second read gives the same: {}; {now:#}",
+                path.display(),
+                describe_difference(have, &want),
+                std::fs::read(&path).is_ok_and(|again| again == bytes),
+            );
         }
     }
+}
+
+/// Tells a flipped bit from a hole and from foreign data.
+fn describe_difference(have: &[u8], want: &[u8]) -> String {
+    let wrong = Vec::from_iter((0..want.len()).filter(|at| have[*at] != want[*at]));
+    let zeros = wrong.iter().filter(|at| have[**at] == 0).count();
+    let (count, first, last) = (wrong.len(), wrong.first(), wrong.last());
+    format!("{count} bytes differ, from {first:?} to {last:?}, and {zeros} of them are zero")
 }
 
 #[test]
